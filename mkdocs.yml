@@ -55,6 +55,7 @@ nav:
       - A million accounts: development/a-million-accounts.md
       - Remedies: development/remedies.md
       - Repairs: development/healing.md
+      - Containers: development/places.md
       - Fuzzing: development/fuzzing.md
       - Mutation: development/mutation.md
       - Licences: development/licences.md

@@ -10,13 +10,16 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from . import images
+from .program import PROGRAM
 
 _PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin"
 _PROGRAMS = {name: shutil.which(name, path=_PATH) for name in ("docker", "dockerd")}
 CAN_RUN = all(_PROGRAMS.values()) and images.BUSYBOX is not None and os.geteuid() == 0
 WHY = "needs root, docker, dockerd and a static BusyBox (Debian: docker.io, busybox-static)"
+COMPOSE = shutil.which("docker-compose", path=f"{os.environ.get('COMPOSE_PROGRAMS', '')}:{_PATH}")
 
 _SECONDS = 60.0
 
@@ -57,7 +60,11 @@ def daemon(root: Path, *options: str) -> Iterator[Daemon]:
             env={**os.environ, "PATH": _PATH},
             start_new_session=True,
         )  # fmt: skip
-    found = Daemon({**os.environ, "DOCKER_HOST": socket, "DOCKER_BUILDKIT": "0"})
+    plugins = root / "settings" / "cli-plugins"
+    plugins.mkdir(parents=True)
+    if COMPOSE is not None:
+        (plugins / "docker-compose").symlink_to(COMPOSE)
+    found = Daemon({**os.environ, "DOCKER_HOST": socket, "DOCKER_BUILDKIT": "0", "DOCKER_CONFIG": str(plugins.parent)})
     try:
         end = time.monotonic() + _SECONDS
         while not found.docker("version", "--format", "{{.Server.Version}}", check=False):
@@ -79,3 +86,12 @@ def unmount(root: Path) -> None:
     mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
     for mount in reversed([each for each in mounts if each.startswith(f"{root}/")]):
         subprocess.run([str(shutil.which("umount")), "--lazy", mount], check=True)
+
+
+def paste(environment: dict[str, str], finding: dict[str, Any]) -> str:
+    """Run the first remedy of a finding in a shell, and return its text."""
+    script = "\n".join(finding["remedies"][0]["commands"])
+    environment = {**environment, "PATH": f"{PROGRAM.parent}:{environment['PATH']}"}
+    whole = f"trap 'kill $(jobs -p) 2>/dev/null || :' EXIT\n{script}"
+    subprocess.run(["/bin/bash", "-exo", "pipefail", "-c", whole], env=environment, check=True, timeout=400)
+    return script
