@@ -22,7 +22,17 @@ from symphony_doctor.api import (
 )
 
 from ._commands import PREPARED_START, STOP, WAIT, copy_files, open_file
-from ._procedures import accounts_of, aside, copy_store, own_server, restore_stream, step, storage_of
+from ._procedures import (
+    accounts_of,
+    aside,
+    copy_store,
+    move_store_aside,
+    own_server,
+    restore_stream,
+    step,
+    storage_of,
+    store_aside,
+)
 from ._wording import listing, plural, verb
 
 _MOST_STREAMS = 50
@@ -142,10 +152,11 @@ def _accounts(node: Node) -> tuple[str, ...]:
 
 def _replace(cluster: Cluster, source: str, node: Node, *, starts: bool) -> Iterator[Command]:
     moved: dict[str, str] = {}
+    store: Iterable[Command] = ()
     storage = storage_of(node)
     if not keeps_store(cluster, source, node):
         if not (isinstance(node.store, Missing) and node.store.is_absence):
-            moved[storage] = aside(cluster, storage)
+            store = move_store_aside(node, store_aside(cluster, node))
     elif (own := _system_account(cluster, node.name)) != _system_account(cluster, source) and own in _accounts(node):
         # the meta group that the node began with its own system account, if it has started since
         moved[f"{storage}/jetstream/{own}"] = f"{storage}.{own}"
@@ -155,6 +166,7 @@ def _replace(cluster: Cluster, source: str, node: Node, *, starts: bool) -> Iter
     yield from step(
         f"Stop {node.name} and move its data aside",
         STOP,
+        *store,
         *(Command(("sudo", "mv", "-T", path_argument(old), path_argument(new))) for old, new in moved.items()),
         node=node.name,
     )

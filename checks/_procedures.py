@@ -30,6 +30,7 @@ from symphony_doctor.api import (
     held_streams,
     on_each,
     path_argument,
+    pod_of,
     replicas_wanted,
 )
 
@@ -148,9 +149,7 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, first
         if holder is not None:
             commands += step(
                 f"2. Copy the storage to {node.name}",
-                *copy_store(
-                    holder, node, kept=aside(cluster, storage_of(node)) if isinstance(node.store, Seen) else ""
-                ),
+                *copy_store(holder, node, kept=store_aside(cluster, node) if isinstance(node.store, Seen) else ""),
             )
             # a stream is on as many nodes as it has replicas: the source need not be one of them
             commands += _keep_streams(cluster, node, source)
@@ -174,6 +173,31 @@ def aside(cluster: Cluster, path: str) -> str:
     return f"{path}.before-{datetime.fromtimestamp(cluster.observed_at, UTC):%Y%m%d-%H%M%S}"
 
 
+def _is_volume(node: Node) -> bool:
+    """Return whether the store_dir is where a container mounts a volume: nothing beside it outlasts the container."""
+    pod = pod_of(node)
+    return pod is not None and any(each.path.rstrip("/") == storage_of(node) for each in pod.mounts)
+
+
+def _beside_store(node: Node, store: str) -> str:
+    """Return the directory for what is taken out of ``store``, the jetstream directory of a node."""
+    return parent(store) if _is_volume(node) else parent(parent(store))
+
+
+def store_aside(cluster: Cluster, node: Node) -> str:
+    """Return the directory that keeps the former content of a store_dir."""
+    return aside(cluster, f"{storage_of(node)}/storage" if _is_volume(node) else storage_of(node))
+
+
+def move_store_aside(node: Node, kept: str) -> Iterator[Command]:
+    """Yield the commands that move the store of a node to ``kept``. A mount point cannot be renamed."""
+    storage, below = storage_of(node), ""
+    if _is_volume(node):
+        below = "/jetstream"
+        yield Command(("sudo", "mkdir", path_argument(kept)), node.name)
+    yield Command(("sudo", "mv", "-T", path_argument(storage + below), path_argument(kept + below)), node.name)
+
+
 def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[Command]:
     """Yield the commands that put the streams back which the source lacks, after the store was replaced."""
     storage, holder = storage_of(node), cluster.node(source)
@@ -181,7 +205,7 @@ def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[Command
     for key in streams[:_MOST_STREAMS]:
         yield from step(
             f"3. Restore the streams of {node.name} that {source} does not have",
-            Command(_pack(aside(cluster, storage), key), pipe=("sudo", "tar", "-C", path_argument(storage), "-xp")),
+            Command(_pack(store_aside(cluster, node), key), pipe=("sudo", "tar", "-C", path_argument(storage), "-xp")),
             node=node.name,
         )
     if len(streams) > _MOST_STREAMS:
@@ -218,7 +242,11 @@ def _put_back(cluster: Cluster, holder: Node, saved: str, keys: Iterable[StreamK
 
 def copy_store(source: Node, target: Node, *, kept: str = "") -> Iterator[Command]:
     """Yield the commands that replace one store by a copy of another; the former one is moved to ``kept``."""
-    return copy_directory(source, target, storage_of(source), storage_of(target), kept=kept)
+    if _is_volume(target):
+        yield from move_store_aside(target, kept) if kept else ()
+        yield from copy_directory(source, target, f"{storage_of(source)}/jetstream", f"{storage_of(target)}/jetstream")
+    else:
+        yield from copy_directory(source, target, storage_of(source), storage_of(target), kept=kept)
 
 
 def copy_directory(source: Node, target: Node, here: str, there: str, *, kept: str = "") -> Iterator[Command]:
@@ -376,11 +404,10 @@ def _with_empty_stores(cluster: Cluster, stopped: tuple[str, ...]) -> Iterator[C
     name = stopped[0]
     for node in cluster.nodes:
         if isinstance(node.store, Seen):
-            storage = storage_of(node)
             yield from step(
                 "5. Start all nodes with empty stores",
                 *((STOP,) if node.name not in stopped else ()),
-                Command(("sudo", "mv", "-T", path_argument(storage), path_argument(aside(cluster, storage)))),
+                *move_store_aside(node, store_aside(cluster, node)),
                 node=node.name,
             )
         if _has_other_identity(node, _node(cluster, name)):
@@ -600,7 +627,7 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
         moves = (
             (
                 path_argument(f"{storage}/jetstream/{key.account}/streams/{key.name}"),
-                path_argument(f"{aside(cluster, storage)}-{key.name}"),
+                path_argument(f"{store_aside(cluster, _node(cluster, name))}-{key.name}"),
                 path_argument(f"{former}/{key.account}/streams/{key.name}"),
             )
             for key in streams[:_MOST_STREAMS]
@@ -816,7 +843,7 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream], right: 
     """
     every = tuple(streams)[:_MOST_STREAMS]
     store = node.store.value.path if isinstance(node.store, Seen) else node.jetstream.get().store_dir
-    kept = aside(cluster, f"{parent(parent(store))}/diverged")
+    kept = aside(cluster, f"{_beside_store(node, store)}/diverged")
     system = node.system_account.get()
     folders = {f"{store}/{system}/_js_": f"{kept}/_js_"} | {
         f"{store}/{each.account}/streams/{each.name}": f"{kept}/{each.name}-{each.account[:8]}" for each in every
@@ -862,7 +889,7 @@ def form_again(cluster: Cluster, nodes: Iterable[Node]) -> Remedy:
     for node in every:
         path = node.store.get().path
         state = path_argument(f"{path}/{node.system_account.get()}/_js_")
-        kept = path_argument(aside(cluster, f"{parent(parent(path))}/former-meta-group"))
+        kept = path_argument(aside(cluster, f"{_beside_store(node, path)}/former-meta-group"))
         commands += step(
             "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
             open_file("nats.config"),

@@ -20,6 +20,7 @@ from symphony_doctor.api import (
     cannot_start,
     on_each,
     path_argument,
+    pod_of,
 )
 
 from ._commands import COMPOSE, START, SYSTEMD, open_file, read_log, restart
@@ -206,6 +207,7 @@ def _store_preparation(node: Node, fatal: FatalLine) -> _Step:
         case FatalReason.SNAPSHOT if isinstance(node.system_account, Seen):
             meta = f"{store}/{node.system_account.value}/_js_/_meta_"
             aside = f"/var/tmp/meta-group-of-{name}"  # noqa: S108 - a place to look at it
+            aside = f"{store}.damaged-meta-group" if pod_of(node) is not None else aside
             return (
                 f"Wait until the other nodes have a quorum. Then move the damaged meta group state on {name} aside",
                 (Command(("sudo", "mv", path_argument(meta), aside)),),

@@ -23,6 +23,7 @@ from symphony_doctor.api import (
     groups,
     known,
     path_argument,
+    pod_of,
 )
 
 from ._identities import group_to_keep, has_unknown_data, share_identity, source_of, weight
@@ -189,7 +190,7 @@ def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
     places = {
         node.name: node.directory if node.directory.startswith("ssh://") else path_argument(node.directory)
         for node in cluster.nodes
-        if node.directory
+        if node.directory and pod_of(node) is None
     }
     unknown = has_unknown_data(cluster, places)
     if len(places) < cluster.size or cluster.foreign_servers or Prediction(cluster).assignments or unknown:

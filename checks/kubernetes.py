@@ -9,12 +9,15 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    IngressRoute,
     Iterator,
     Kind,
     Missing,
+    Node,
     Pod,
     Reason,
     Remedy,
+    Risk,
     Same,
     Seen,
     Severity,
@@ -22,6 +25,7 @@ from symphony_doctor.api import (
     check,
     keeps_name,
     known,
+    start_pod,
 )
 
 from ._commands import container_name, describe_container
@@ -78,10 +82,20 @@ def pod_restarting(
         exited = f"{last.reason or 'ended'}, exit status {last.status}" if last is not None else "no container ran"
         what = _kind(pod).capitalize()
         found = ", ".join(filter(None, (pod.waiting, f"{pod.restarts} restarts", exited)))
-        if killed:
+        if pod.namespace and pod.is_stopped:
+            title = f"Pod {pod.name} is stopped for a repair"
+            remedy = Remedy(
+                "Complete the repair, or undo it with `symphony-doctor fix undo`. Only then start the pod",
+                start_pod(pod),
+                Risk.DISRUPTIVE,
+            )
+        elif killed:
             limit = f" of {pod.memory_limit}" if pod.memory_limit else ""
             title = f"{what} {pod.name} was killed because it used more memory than its limit{limit}"
             remedy = Remedy("Raise the memory limit of the container", (describe_container(pod),))
+        elif pod.waiting and last is None:
+            title = f"{what} {pod.name} does not run: {pod.waiting}"
+            remedy = Remedy("Find out why the container does not start", (describe_container(pod),))
         elif pod.waiting:
             title = f"{what} {pod.name} does not run: {pod.waiting}"
             remedy = Remedy("Find out why the container ended", (_logs(pod), describe_container(pod)))
@@ -169,41 +183,53 @@ def _store_not_mounted(node: str, path: str) -> Finding:
 
 @check("K8003", name="pods-on-one-machine", severity=Severity.WARNING, needs=(Kind.POD,))
 def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """So many pods are on one machine that its loss stops the cluster.
+    """So many pods are on one machine or in one zone that its loss stops the cluster.
 
     What it means: if the machine fails or is drained, the cluster loses its quorum, and all streams stop.
 
     How it is seen: the API server reports the machine of each pod. There is a finding if the other machines have no
-    majority of the nodes.
+    majority of the nodes. The same applies to zones, if the machines are in at least three of them.
 
     What else it could be: the Kubernetes cluster has one machine only, as in a test installation.
 
-    By hand: add a rule for topology spread or anti-affinity by `kubernetes.io/hostname` to the Helm chart.
+    By hand: add a rule for topology spread or anti-affinity to the Helm chart, by `kubernetes.io/hostname` or
+    `topology.kubernetes.io/zone`.
 
     Verify: `kubectl get pods -o wide` shows different machines.
     """
     pods, gaps = known(cluster, lambda node: node.pod)
     yield from gaps
-    machines: dict[str, list[str]] = {}
+    places: dict[tuple[str, str], list[str]] = {}
     for node, seen in pods.items():
-        if seen.value.machine:
-            machines.setdefault(seen.value.machine, []).append(node)
-    for machine, nodes in machines.items():
-        if len(nodes) == 1 or cluster.size - len(nodes) >= cluster.majority:
+        zone = seen.value.zone
+        places.setdefault(("machine", seen.value.machine), []).append(node)
+        if isinstance(zone, Seen):
+            places.setdefault(("zone", zone.value), []).append(node)
+        elif not zone.is_absence:
+            yield Gap(None, zone)
+    # a machine is more specific than its zone
+    for (kind, name), nodes in sorted(places.items()):
+        if not name or len(nodes) == 1 or cluster.size - len(nodes) >= cluster.majority:
             continue
+        is_zone = kind == "zone"
         yield Finding(
-            title=f"{len(nodes)} of {cluster.size} nodes run on machine {machine}",
-            detail="If this machine fails or is drained, the cluster has no quorum.",
-            subject=Subject("cluster", machine),
+            title=f"{len(nodes)} of {cluster.size} nodes run {'in' if is_zone else 'on'} {kind} {name}",
+            detail=f"If this {kind} fails or is drained, the cluster has no quorum.",
+            subject=Subject("cluster", name),
             nodes=tuple(nodes),
-            evidence=tuple(EvidenceEntry(node, pods[node].where, "another machine", machine) for node in nodes),
+            evidence=tuple(EvidenceEntry(node, pods[node].where, f"another {kind}", name) for node in nodes),
             remedies=(
                 Remedy(
-                    "Spread the pods over machines: set topologySpreadConstraints or podAntiAffinity in the Helm chart",
-                    (Command(("kubectl", "get", "nodes")),),
+                    f"Spread the pods over {kind}s: set topologySpreadConstraints or podAntiAffinity in the Helm chart",
+                    (
+                        Command(
+                            ("kubectl", "get", "nodes", *(("-L", "topology.kubernetes.io/zone") if is_zone else ()))
+                        ),
+                    ),
                 ),
             ),
         )
+        return
 
 
 @check("K8004", name="no-disruption-budget", severity=Severity.WARNING, needs=(Kind.POD,))
@@ -386,3 +412,130 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
         ),
     )
+
+
+@check("K8008", name="start-needs-quorum", severity=Severity.ERROR, needs=(Kind.POD,))
+def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Pods become ready only with a quorum, but cannot form one before they are ready.
+
+    What it means: once a majority of the pods is down, the cluster does not start again (nats-io/k8s, issues 441 and
+    594). While the cluster has a quorum, this is a warning.
+
+    How it is seen: the readiness or startup probe needs a quorum. In addition, the StatefulSet has podManagementPolicy
+    OrderedReady, or the routes use a headless Service without publishNotReadyAddresses.
+
+    What else it could be: a version of Symphony whose endpoint responds without a quorum.
+
+    By hand: set publishNotReadyAddresses in the Service. The podManagementPolicy of a StatefulSet cannot be changed, so
+    let the probes use /api/v1/ping instead.
+
+    Verify: `kubectl get pods` lists all pods as ready.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    routes, route_gaps = known(cluster, lambda node: node.configured_routes)
+    labels = {
+        label for seen in routes.values() for each in seen.value for label in each.address.split(":")[0].split(".")
+    }
+    causes: dict[tuple[str, Remedy], dict[str, EvidenceEntry]] = {}
+    for node, seen in pods.items():
+        pod = seen.value
+        if pod.ready_probe is None:
+            continue
+        yield from (Gap(node, each) for each in (pod.starts_in_order, pod.services) if isinstance(each, Missing))
+        yield from (gap for gap in route_gaps if gap.node == node)
+        entry = EvidenceEntry(node, seen.where, "a probe that passes without a quorum", pod.ready_probe.path)
+        for cause in _deadlocks(pod, labels) if labels else ():
+            causes.setdefault(cause, {})[node] = entry
+    has_quorum = sum(node.is_down for node in cluster.nodes) <= cluster.size - cluster.majority
+    for (title, remedy), entries in causes.items():
+        yield Finding(
+            title=title,
+            detail="A pod is ready only with a quorum. Once most pods are down, the cluster cannot start again.",
+            subject=Subject("cluster", " ".join(title.split()[:2])),
+            nodes=tuple(entries),
+            evidence=tuple(entries.values()),
+            remedies=(remedy,),
+            severity=Severity.WARNING if has_quorum else Severity.ERROR,
+        )
+
+
+def _deadlocks(pod: Pod, route_labels: set[str]) -> Iterator[tuple[str, Remedy]]:
+    """Yield the title and the remedy for each object that waits until a pod is ready."""
+    kubectl = ("kubectl", "-n", pod.namespace)
+    if isinstance(pod.starts_in_order, Seen) and pod.starts_in_order.value:
+        show = Command((*kubectl, "describe", "statefulset", *container_name(pod.workload.partition(" ")[2])))
+        change = "Let the readiness and startup probes use /api/v1/ping in the values of the Helm chart"
+        yield f"{pod.workload} starts each pod only after the previous one is ready", Remedy(change, (show,))
+    if pod.hidden_by and pod.hidden_by in route_labels:
+        patch = ("patch", "service", "-p", '{"spec":{"publishNotReadyAddresses":true}}', *container_name(pod.hidden_by))
+        change = "Set publishNotReadyAddresses in the Service, and in the Helm chart"
+        yield (
+            f"Service {pod.hidden_by} hides pods from routes until they are ready",
+            Remedy(change, (Command((*kubectl, *patch)),)),
+        )
+
+
+@check("K8009", name="ingress-backend", severity=Severity.ERROR, needs=(Kind.POD, Kind.LISTENERS))
+def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """An Ingress forwards to a missing port of the nodes, or with the wrong protocol.
+
+    What it means: clients that connect through this rule get status 502 or 503 (specification, Load Balancing).
+
+    How it is seen: the doctor follows each rule through its Service to a port of the pods. It reports a port that the
+    Service does not have, HTTP to the NATS client port, and backend-protocol HTTPS to a WebSocket port without TLS.
+
+    What else it could be: an Ingress that no controller uses, or a controller that forwards it as TCP.
+
+    By hand: use the UI port and the WebSocket port in the Ingress. Publish the NATS client port with a Service of type
+    LoadBalancer.
+
+    Verify: `kubectl describe ingress` lists the addresses of the pods for each rule.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    yield from known(cluster, lambda node: node.listeners)[1]
+    found: dict[tuple[IngressRoute, str, str], list[str]] = {}
+    for node in (each for each in cluster.nodes if each.name in pods):
+        routes = pods[node.name].value.ingress_routes
+        if isinstance(routes, Missing):
+            yield from () if routes.is_absence else (Gap(node.name, routes),)
+            continue
+        for route in routes.value:
+            if (fault := _ingress_fault(node, route)) is not None:
+                found.setdefault((route, *fault), []).append(node.name)
+    for (route, what, change), nodes in found.items():
+        namespace, backend = pods[nodes[0]].value.namespace, f"{route.service}:{route.service_port}"
+        show = Command(("kubectl", "-n", namespace, "describe", "ingress", *container_name(route.ingress)))
+        yield Finding(
+            title=f"Ingress {route.ingress} {what}",
+            detail="No client can connect through this rule.",
+            subject=Subject("cluster", f"{route.ingress}/{backend}"),
+            nodes=tuple(nodes),
+            evidence=(
+                EvidenceEntry(
+                    nodes[0], f"ingress {namespace}/{route.ingress}", "a matching port and protocol", backend
+                ),
+            ),
+            remedies=(Remedy(change, (show,)),),
+        )
+
+
+def _ingress_fault(node: Node, route: IngressRoute) -> tuple[str, str] | None:
+    """Return the fault of a rule and the change that repairs it."""
+    if route.port is None:
+        what = f"uses port {route.service_port}, which Service {route.service} does not forward"
+        return what, "Use a port of the Service in the Ingress, or correct the targetPort of the Service"
+    if isinstance(node.listeners, Missing) or route.is_passthrough:
+        return None
+    client, websocket = node.listeners.value.client, node.listeners.value.websocket
+    if isinstance(client, Seen) and client.value == route.port:
+        change = "Use the WebSocket port in this rule. For NATS clients, use a Service of type LoadBalancer"
+        return "forwards HTTP to the NATS client port", change
+    is_plain = isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls
+    if route.uses_tls and is_plain and isinstance(websocket, Seen) and websocket.value == route.port:
+        return (
+            "uses HTTPS for a WebSocket port without TLS",
+            "Move this rule to an Ingress without the annotation backend-protocol",
+        )
+    return None

@@ -48,6 +48,7 @@ from symphony_doctor.model.configuration import (
     Setting,
     SymphonyConfig,
 )
+from symphony_doctor.model.container_commands import pod_of, start_pod
 from symphony_doctor.model.container_files import keeps_name
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
 from symphony_doctor.model.finding import (
@@ -78,7 +79,7 @@ from symphony_doctor.model.jetstream import (
     reported_accounts,
     unlisted_accounts,
 )
-from symphony_doctor.model.kubernetes import ContainerExit, Pod, PodMount, PodService, Probe
+from symphony_doctor.model.kubernetes import ContainerExit, IngressRoute, Pod, PodMount, PodService, Probe
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS, Listeners
 from symphony_doctor.model.load_balancer import (
     Balancing,
@@ -238,6 +239,7 @@ __all__ = [
     "Greeting",
     "Health",
     "HeldStream",
+    "IngressRoute",
     "Iterable",
     "Iterator",
     "JetStream",
@@ -327,10 +329,12 @@ __all__ = [
     "on_each",
     "path_argument",
     "peer_id",
+    "pod_of",
     "quorum_of",
     "replicas_wanted",
     "reported_accounts",
     "separating_settings",
+    "start_pod",
     "store_reason",
     "unlisted_accounts",
 ]

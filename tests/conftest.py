@@ -44,12 +44,12 @@ def pytest_collection_finish() -> None:
 UNIT = Path(__file__).parent / "unit"
 _SECONDS = {
     "test_faults": 436, "test_docker": 243, "test_join": 240, "test_ssh": 191, "test_logs": 183,
-    "test_fix_actions": 174, "test_more_faults": 129, "test_kubernetes": 115, "test_fix_refusals": 109,
+    "test_fix_actions": 174, "test_more_faults": 129, "test_kubernetes": 330, "test_fix_refusals": 109,
     "test_stores": 104, "test_removing_a_node": 80, "test_fix_meta": 77, "test_commands_work": 76,
     "test_next_start": 71, "test_hostile_names": 66, "test_data_loss": 64, "test_bad_servers": 58,
     "test_restart": 52, "test_replica_content": 39, "test_bundles": 39, "test_chaos": 37, "test_remedies": 37,
     "test_quiet_faults": 35, "test_deadlines": 35, "test_nats_cli": 34, "test_canaries": 32, "test_tls": 31,
-    "test_healthy": 31, "test_masked": 30,
+    "test_healthy": 31, "test_masked": 30, "test_places": 40,
 }  # fmt: skip
 """What the longest files take, measured in December 2026: it decides the order alone."""
 

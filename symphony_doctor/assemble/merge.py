@@ -25,6 +25,7 @@ from symphony_doctor.assemble.listeners import listeners_of
 from symphony_doctor.assemble.members import is_unplaced
 from symphony_doctor.assemble.missing_reasons import better_reason, missing_from_config
 from symphony_doctor.assemble.node_data import NodeData, streams_of
+from symphony_doctor.assemble.node_draft import logged_name
 from symphony_doctor.assemble.server_state import server_state_of, still_loading, without_server_answers
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.certificate import Certificate
@@ -137,6 +138,8 @@ def _server_name(node: Node) -> Evidence[str]:
     if isinstance(node.nats_config, Seen) and node.nats_config.value.server_name:
         located = node.nats_config.value.server_name
         return Seen(located.value, located.where)
+    if (logged := logged_name(node)) is not None:
+        return Seen(logged, node.log.where)
     return better_reason(node.greeting, missing_from_config(node, "server_name"))
 
 

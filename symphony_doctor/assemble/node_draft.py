@@ -64,7 +64,7 @@ def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraf
 def _configured_name(files: NodeFiles) -> str | None:
     if isinstance(files.nats_config, Seen) and files.nats_config.value.server_name:
         return files.nats_config.value.server_name.value
-    return None
+    return logged_name(files)
 
 
 def empty_draft(name: str, known_from: tuple[str, ...], scope: Scope) -> Node:
@@ -89,3 +89,11 @@ def empty_draft(name: str, known_from: tuple[str, ...], scope: Scope) -> Node:
         resolver_accounts=scope.no_answers,
         log=scope.no_log,
     )
+
+
+def logged_name(node: Node | NodeFiles) -> str | None:
+    """Return the server name in the log of a container whose files cannot be read, if the log has just one."""
+    if isinstance(node.nats_config, Seen) or not isinstance(node.pod, Seen) or not isinstance(node.log, Seen):
+        return None
+    names = {log.server_name for log in node.log.value if log.server_name}
+    return names.pop() if len(names) == 1 else None

@@ -100,8 +100,8 @@ _SENTENCES: Final = frozenset(
 )
 """Fields that hold sentences; all others hold names."""
 
-_EXACT: Final = frozenset({"NatsConfig.fingerprints", "SymphonyConfig.fingerprints"})
-"""Fields that the doctor makes itself, and that must be equal in several bundles."""
+_EXACT: Final = frozenset({"NatsConfig.fingerprints", "SymphonyConfig.fingerprints", "PodMount.kind"})
+"""Fields that contain no names, and that must be equal in several bundles."""
 
 _SERVER_FIELDS: Final = frozenset(
     {

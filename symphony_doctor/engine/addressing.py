@@ -15,9 +15,10 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import EDITOR, Command, command_of
 from symphony_doctor.model.configuration import Setting
-from symphony_doctor.model.container_files import edit_command, is_in_container, loses_data
+from symphony_doctor.model.container_commands import in_containers, pod_of
+from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Finding, Remedy
+from symphony_doctor.model.finding import Finding
 from symphony_doctor.model.report import Report
 
 _SYSTEM_SUBJECTS: Final = ("$SYS.", "$JS.API.META.", "$JS.API.SERVER.", "$JS.API.ACCOUNT.PURGE.")
@@ -144,7 +145,9 @@ def with_services(report: Report, cluster: Cluster, services: Mapping[str, str])
     ``services`` are the commands that control the nodes, by directory: ``{action}`` is start, stop or restart, and
     ``{directory}`` the node's directory on its host.
     """
-    return _with_commands(report, lambda command, _: _served(command, cluster, services)) if services else report
+    if not services and not any(map(pod_of, cluster.nodes)):
+        return report
+    return _with_remedies(report, lambda commands, _: for_services(commands, cluster, services))
 
 
 def for_services(
@@ -152,20 +155,43 @@ def for_services(
 ) -> tuple[Command | str, ...]:
     """Return the same of commands alone."""
     found = (_served(each, cluster, services) if isinstance(each, Command) else (each,) for each in commands)
-    return tuple(chain.from_iterable(found))
+    return tuple(_unless_volatile(each, cluster) for each in in_containers(chain.from_iterable(found), cluster))
+
+
+def _unless_volatile(command: Command | str, cluster: Cluster) -> Command | str:
+    if isinstance(command, str) or command.arguments[-3:-1] != ("delete", "pod"):
+        return command
+    node = cluster.node(command.node or "")
+    if node is None or not loses_data(node):
+        return command
+    return replace(command, withheld="its data is not known to be on a persistent volume, and would be lost")
+
+
+def _service_of(node: Node | None, services: Mapping[str, str]) -> str:
+    """Return the command that controls a node. A bundle has no services, but it names the containers."""
+    service, pod = services.get(node.directory or "", "") if node is not None else "", pod_of(node)
+    if service or pod is None:
+        return service
+    program = f"kubectl -n {shlex.quote(pod.namespace)}" if pod.namespace else "docker"
+    return f"{program} {_ACTION} {shlex.quote(pod.name)}"
 
 
 def _served(command: Command, cluster: Cluster, services: Mapping[str, str]) -> tuple[Command, ...]:
     node = cluster.node(command.node) if command.node is not None else None
-    service = services.get(node.directory or "") if node is not None else None
+    service = _service_of(node, services)
     if node is None or not service or not command.arguments:
         return (command,)
-    if command.arguments[0] == EDITOR and is_in_container(node) and isinstance(node.pod, Seen):
-        pod = node.pod.value
-        return (command, *(Command(edit_command(pod, file), command.node) for file in command.arguments[1:]))
+
+    def here(words: tuple[str, ...]) -> tuple[str, ...]:
+        # the volumes of a Compose project are all on this machine
+        other = cluster.node(words[1]) if words[:1] == ("ssh",) and words[2:] else None
+        is_local = other is not None and all(each.directory == each.host_directory for each in (node, other))
+        return words[2:] if is_local and _service_of(other, services).startswith("docker compose") else words
+
+    command = replace(command, arguments=here(command.arguments), pipe=here(command.pipe))
     found = _for_service(command, service.replace("{directory}", shlex.quote(node.host_directory or "")))
-    if found is not None and found.arguments[-3:-1] == ("delete", "pod") and loses_data(node):
-        found = replace(found, withheld="its data is not known to be on a persistent volume, and would be lost")
+    if found is not None and pod_of(node) is not None and found.arguments[-3:-1] == ("delete", "pod"):
+        found = replace(found, withheld=command.withheld)  # a known pod can be stopped
     return () if found is None else (found,)
 
 
@@ -217,12 +243,22 @@ def _by_own_command(command: Command, service: str, action: str) -> Command:
 def _with_commands(report: Report, change: Callable[[Command, Finding], tuple[Command, ...]]) -> Report:
     """Return the report with what ``change`` returns in place of each command of its remedies."""
 
-    def changed(remedy: Remedy, finding: Finding) -> Remedy:
-        every = (change(each, finding) if isinstance(each, Command) else (each,) for each in remedy.commands)
-        return replace(remedy, commands=tuple(chain.from_iterable(every)))
+    def changed(commands: Iterable[Command | str], finding: Finding) -> tuple[Command | str, ...]:
+        return tuple(
+            chain.from_iterable(change(each, finding) if isinstance(each, Command) else (each,) for each in commands)
+        )
 
+    return _with_remedies(report, changed)
+
+
+def _with_remedies(
+    report: Report, change: Callable[[Iterable[Command | str], Finding], tuple[Command | str, ...]]
+) -> Report:
+    """Return the report with what ``change`` returns in place of all commands of each remedy."""
     findings = (
-        found.with_remedies(changed(each, found.finding) for each in found.finding.remedies)
+        found.with_remedies(
+            replace(each, commands=change(each.commands, found.finding)) for each in found.finding.remedies
+        )
         for found in report.findings
     )
     return replace(report, findings=tuple(findings))

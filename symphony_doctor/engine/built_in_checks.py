@@ -73,11 +73,13 @@ JS020  store-not-mounted        error     A node stores its data on the wrong di
 JS021  store-mount-temporary    warning   A node will start without its data after a reboot, because its disk is not in /etc/fstab
 K8001  container-restarting     error     The container of a node does not start, restarts repeatedly, or ran out of memory
 K8002  volume-not-persistent    error     The JetStream store of a container is not on a persistent volume
-K8003  pods-on-one-machine      warning   So many pods are on one machine that its loss stops the cluster
+K8003  pods-on-one-machine      warning   So many pods are on one machine or in one zone that its loss stops the cluster
 K8004  no-disruption-budget     warning   No PodDisruptionBudget protects the pods of the cluster
 K8005  liveness-needs-quorum    error     A liveness probe kills nodes that wait for a quorum
 K8006  service-not-sticky       warning   A Service spreads WebSocket connections over pods without session affinity
 K8007  pod-name-not-stable      error     A server gets a new name with each restart of its pod, because the pod is not in a StatefulSet
+K8008  start-needs-quorum       error     Pods become ready only with a quorum, but cannot form one before they are ready
+K8009  ingress-backend          error     An Ingress forwards to a missing port of the nodes, or with the wrong protocol
 LB001  lb-node-missing          warning   A load balancer does not use one of the nodes, or forwards to an address that is not a node
 LB002  lb-websocket-not-sticky  error     A load balancer distributes WebSocket connections without session affinity
 LB003  lb-websocket-upgrade     error     A load balancer does not forward WebSocket handshakes to the nodes
@@ -117,4 +119,4 @@ SV014  changes-not-applied      error     A server no longer applies changes to 
 UI001  ui-unhealthy             error     The UI port of an instance does not respond, or reports that the instance is degraded or not ready
 UI002  ui-origin-refused        warning   The nodes refuse browsers, because the address of the user interface is not allowed for WebSockets
 
-108 checks. Show one with: symphony-doctor checks explain CODE"""
+110 checks. Show one with: symphony-doctor checks explain CODE"""

@@ -24,6 +24,9 @@ EXPORT_CREDENTIALS: Final = (
 )
 """What a person does before commands for an account whose credentials the doctor does not know."""
 
+IN_BACKGROUND: Final = " >/dev/null & sleep 3"
+"""The end of a line whose program keeps running."""
+
 _LONGEST: Final = 4096
 """Characters of an argument: as many as the longest path has."""
 
@@ -97,6 +100,8 @@ class Command(Struct, frozen=True):
     """the public key of the account whose credentials it needs; ``None`` for the account that the finding is about"""
     needs_credentials: bool = False
     """the doctor does not know these credentials: the nats command line takes them from ``NATS_CREDS``"""
+    in_background: bool = False
+    """it keeps running for the commands after it, which wait a moment for its start"""
 
 
 WAIT_HEALTHY: Final = Command(
@@ -229,6 +234,8 @@ def _shell(command: Command) -> str:
     """Return a command as one line for sh, bash, zsh and fish."""
     redirection = "" if command.input is None else f" < {_join((command.input,))}"
     line = f"{_join(command.arguments)}{redirection}"
+    if command.in_background:
+        return line + IN_BACKGROUND
     if command.pipe:
         line += f" | {_join(command.pipe)}"
     return f"{line} && {_join(command.then)}" if command.then else line

@@ -55,6 +55,6 @@ def why_unchangeable(pod: Pod, path: str) -> str:
     if mount is not None and mount.kind in _OBJECTS:
         command = shell_line(*edit_command(pod, path))
         return f"{path} in pod {pod.name} is mounted from {_OBJECTS[mount.kind]} {mount.name}. Edit it with `{command}`"
-    if mount is None or not mount.is_persistent:
+    if mount is None or not mount.is_persistent or mount.kind == "projected":
         return f"{path} in pod {pod.name} is not on a persistent volume. Change the image or the chart"
     return ""

@@ -9,6 +9,12 @@ from msgspec import Struct
 
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence
 
+STOPPED: Final = "@stopped"
+"""Makes the name of an image invalid, which keeps the container of a pod stopped."""
+
+DATA_VOLUMES: Final = frozenset({"persistentVolumeClaim", "hostPath", "nfs", "volume", "bind"})
+"""Kinds of volumes of Kubernetes and Docker that a second container can mount."""
+
 _VOLATILE: Final = frozenset({"emptyDir", "ephemeral", "tmpfs"})
 _READY_FOR_TRAFFIC: Final = ("/ready", "/health")
 """Endpoints of Symphony that fail while the cluster has no quorum, although the process works."""
@@ -41,7 +47,7 @@ class PodMount(Struct, frozen=True):
 
 
 class Probe(Struct, frozen=True):
-    """A liveness probe: ``path`` is that of HTTP, else it is empty.
+    """A probe of a container: ``path`` is that of HTTP, else it is empty.
 
     ``seconds`` is how long the probe must fail before the container is killed. One that ``needs_quorum`` fails while
     the cluster has none, although the process works.
@@ -72,6 +78,21 @@ class PodService(Struct, frozen=True):
     has_affinity: bool
 
 
+class IngressRoute(Struct, frozen=True):
+    """A rule of an Ingress that forwards to a Service of a pod.
+
+    ``service_port`` is as the rule names it. ``port`` is that of the pod, ``None`` if the Service lacks the port.
+    ``uses_tls`` tells that the controller starts TLS with the pod, ``is_passthrough`` that it forwards the client's.
+    """
+
+    ingress: str
+    service: str
+    service_port: str
+    port: int | None
+    uses_tls: bool = False
+    is_passthrough: bool = False
+
+
 class Pod(Struct, frozen=True):
     """The pod of a node, and the container in it that runs the node; or a container of Docker, without a namespace.
 
@@ -94,6 +115,29 @@ class Pod(Struct, frozen=True):
     liveness: Probe | None
     budgets: Evidence[tuple[str, ...]] = NOT_ASKED
     services: Evidence[tuple[PodService, ...]] = NOT_ASKED
+    ingress_routes: Evidence[tuple[IngressRoute, ...]] = NOT_ASKED
+    """the rules of Ingresses that forward to its Services"""
+    zone: Evidence[str] = NOT_ASKED
+    """the zone of its machine; empty unless the machines are in at least three zones"""
+    ready_probe: Probe | None = None
+    """a readiness or startup probe that needs a quorum"""
+    starts_in_order: Evidence[bool] = NOT_ASKED
+    """its StatefulSet creates the next pod only when this one is ready"""
+    hidden_by: str = ""
+    """the headless Service that publishes its name only while it is ready"""
+    image: str = ""
+    """the image of the container"""
+    user: str = ""
+    """the user of a Docker container"""
+    is_stopped: bool = False
+    """a Docker container does not run, or a pod was stopped for a repair"""
+    files_manifest: str = ""
+    """JSON of a pod with the same data volumes; empty if there are none"""
+
+    @property
+    def files_name(self) -> str:
+        """Return the name of the pod that has the volumes while this one is stopped."""
+        return f"{self.name}-files"
 
     def mount(self, path: str) -> PodMount | None:
         """Return what a path in the container is on; ``None`` for the file system of the container itself."""

@@ -91,6 +91,13 @@ class Reason(StrEnum):
     NO_CONNECTION = "no connection", State.UNREACHABLE, "{where}: {detail}"
     """A server, a host or a container cannot be reached. The detail is the cause, often with a remedy."""
 
+    NO_SHELL = (
+        "no shell",
+        State.UNREACHABLE,
+        "{where}: the image has no shell. The doctor needs sh, tar and find in the container. Use --node with {detail}",
+    )
+    """The detail is another place that has the same files."""
+
     NOT_FOUND = "not found", State.ABSENT, "{where} does not exist"
     PERMISSION_DENIED = "permission denied", State.DENIED, "{where}: permission denied; run as its owner or as root"
     REMOTE_PERMISSION_DENIED = (

@@ -59,6 +59,8 @@ class RepairAccess(Struct, frozen=True):
     shells: Mapping[str, NodeShell] = field(default_factory=dict)
     remote: Mapping[str, NodeShell] = field(default_factory=dict)
     makes_keys: bool = False
+    pods: Mapping[str, NodeShell] = field(default_factory=dict)
+    """the nodes whose servers are reached by port forwarding"""
 
     def has_files(self, node: str) -> bool:
         """Tell whether the files of a node can be changed."""
@@ -102,8 +104,9 @@ class RepairAccess(Struct, frozen=True):
 
     async def symphony_config(self, node: str) -> bytes | None:
         """Read the symphony.config of a node."""
-        folder = self.remote[node].directory if node in self.remote else self.directories[node]
-        return await self.read(node, f"{folder}/symphony.config")
+        if node in self.remote:
+            return await self.read(node, str(self.remote[node].place.symphony_config))
+        return await self.read(node, f"{self.directories[node]}/symphony.config")
 
 
 async def log_in(access: Access, reach: RepairAccess, cluster: Cluster, now: float) -> Login:

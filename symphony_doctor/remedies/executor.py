@@ -45,7 +45,6 @@ from symphony_doctor.remedies.remote_lock import locked_remotely
 from symphony_doctor.remedies.step_io import Endpoint, StepIO, connect
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.sources.deadline import pause_after
-from symphony_doctor.sources.nats.credentials import Tls
 
 SETTLE = 20.0
 """Seconds in which a repair must show in what the cluster says of itself."""
@@ -312,7 +311,7 @@ class Executor(Struct, frozen=True):
     async def _log_in(self, stack: AsyncExitStack, access: Access | None, cluster: Cluster) -> Client | None:
         if access is None:
             return None
-        endpoints = endpoints_of(cluster, self.reach.tls)
+        endpoints = endpoints_of(cluster, self.reach)
         if self.reach.has_key(access.account, cluster) or not self.reach.can_make_key(access.account, cluster):
             login = await log_in(access, self.reach, cluster, time.time())
         else:
@@ -429,7 +428,7 @@ def step_of(entry: Entry) -> Step:
     return Step(entry.action, tuple(entry.parameters.items()), entry.title, entry.where, (), Risk.SAFE, access)
 
 
-def endpoints_of(cluster: Cluster, tls: Tls) -> list[Endpoint]:
+def endpoints_of(cluster: Cluster, reach: RepairAccess) -> list[Endpoint]:
     """Return the client addresses of the servers that are up, and how they are verified."""
     endpoints = []
     for node in cluster.nodes:
@@ -437,7 +436,9 @@ def endpoints_of(cluster: Cluster, tls: Tls) -> list[Endpoint]:
             greeting = node.greeting.value if isinstance(node.greeting, Seen) else None
             wanted = greeting is not None and greeting.tls_required
             first = greeting is not None and greeting.tls_first
-            endpoints.append(Endpoint(node.client_url, tls.context() if wanted else None, first))
+            url, pod = node.client_url, reach.pods.get(node.name)
+            tls = reach.tls if pod is None else replace(reach.tls, forwarded=frozenset({url}))
+            endpoints.append(Endpoint(url, tls.context(url) if wanted else None, first, pod))
     return endpoints
 
 

@@ -20,6 +20,15 @@ from msgspec.structs import replace
 
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.model.command import paste_lines
+from symphony_doctor.model.container_commands import (
+    remove_files_pod,
+    restart_pod,
+    run_files_pod,
+    start_pod,
+    stop_container,
+)
+from symphony_doctor.model.kubernetes import DATA_VOLUMES, Pod
 from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.child_start import complete_start
 from symphony_doctor.sources.discovery.docker import DockerVolumes, docker_of
@@ -45,6 +54,12 @@ _IN_DOCKER: Final = (
 )
 """Runs a program with the volumes of a container: in it, or in another one while it is stopped."""
 
+_IN_POD: Final = (
+    'n=$1; p=$2; c=$3; f=$(kubectl -n "$n" get "pod/$4" --ignore-not-found -o name) || exit; shift 4; '
+    '[ -z "$f" ] || exec kubectl -n "$n" exec -i "$f" -- "$@"; exec kubectl -n "$n" exec -i "$p" -c "$c" -- "$@"'
+)
+"""The same for a pod."""
+
 _NO_VOLUMES: Final = DockerVolumes()
 
 
@@ -63,12 +78,22 @@ class NodeShell(Struct, frozen=True):
     service: str
     volumes: DockerVolumes = _NO_VOLUMES
     """of a container of Docker"""
+    pod: Pod | None = None
+    """of a node in Kubernetes"""
 
     @property
     def directory(self) -> str:
         """Return the node's directory on its host."""
         here = self.place.directory
         return str(here if self.place.host is not None else Path.cwd() / here)
+
+    @property
+    def working_directory(self) -> str:
+        """Return where programs run and the lock is kept: on a data volume if the node's directory is a ConfigMap."""
+        if self.pod is None:
+            return self.directory
+        volumes = [each for each in self.pod.mounts if each.kind in DATA_VOLUMES]
+        return self.directory if not volumes or self.pod.mount(self.directory) in volumes else volumes[0].path
 
     @property
     def host(self) -> str:
@@ -94,23 +119,37 @@ class NodeShell(Struct, frozen=True):
     @property
     def works_while_stopped(self) -> bool:
         """Tell whether files can be changed while the node is stopped."""
+        if self.pod is not None:
+            return bool(self.pod.files_manifest)
         return not self._is_in_container or any(map(PurePosixPath(self.directory).is_relative_to, self.volumes.mounts))
 
     def control_commands(self, action: str) -> tuple[str, ...]:
         """Return the commands that start, stop or restart the node."""
         words = self.service.removeprefix("sudo ").split()
         if words[0] == "kubectl":
-            # its controller makes the pod again
-            return (self.service_command("delete pod"),)
+            return self._pod_commands(action)
         # a command that a person gave need not know more than stop and start
         is_known = action != "restart" or words[0] in _MANAGERS
         return tuple(map(self.service_command, (action,) if is_known else ("stop", "start")))
+
+    def _pod_commands(self, action: str) -> tuple[str, ...]:
+        pod = self.pod
+        if pod is None:
+            return ()
+        if action != "stop":
+            return paste_lines(start_pod(pod) if action == "start" else restart_pod(pod), in_order=True)
+        # the second pod comes first: if Kubernetes refuses it, the node keeps running
+        steps = paste_lines((remove_files_pod(pod), *run_files_pod(pod), *stop_container(pod)), in_order=True)
+        return (f"{' && '.join(steps)} || {{ {steps[0]}; false; }}",)
 
     async def control(self, action: str) -> None:
         """Start, stop or restart the node by its service manager."""
         # a container is started and stopped from outside
         shell = replace(self, place=replace(self.place, host=None)) if self._is_in_container else self
-        for command in self.control_commands(action):
+        commands = self.control_commands(action)
+        if not commands or commands[0].startswith("#"):
+            raise self._failure(f"cannot {action} its pod. Check the permission to list pods", b"")
+        for command in commands:
             await shell.run(command, what=f"{action} the service", seconds=300.0)
 
     async def read(self, path: str) -> bytes | None:
@@ -194,7 +233,9 @@ class NodeShell(Struct, frozen=True):
 
     async def execute(self, arguments: Sequence[str]) -> None:
         """Run a program in the node's directory, from which relative paths count."""
-        await self.run(_IN_DIRECTORY, self.directory, *arguments, what=f"run {arguments[0]}", seconds=_COPY_SECONDS)
+        await self.run(
+            _IN_DIRECTORY, self.working_directory, *arguments, what=f"run {arguments[0]}", seconds=_COPY_SECONDS
+        )
 
     async def send(
         self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = _COPY_SECONDS
@@ -212,9 +253,9 @@ class NodeShell(Struct, frozen=True):
         reader, writer = os.pipe()
         try:
             try:
-                here = self.command(_IN_DIRECTORY, (self.directory, *arguments))
+                here = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
                 await start(here, asyncio.subprocess.DEVNULL, writer)
-                await start(other.command(_IN_DIRECTORY, (other.directory, *reading)), reader, None)
+                await start(other.command(_IN_DIRECTORY, (other.working_directory, *reading)), reader, None)
             finally:
                 os.close(reader)
                 os.close(writer)
@@ -288,6 +329,8 @@ class NodeShell(Struct, frozen=True):
             outside = tuple(map(self._outside, arguments))
             if outside != arguments:
                 return ("sh", "-c", script, "sh", *outside)
+            if (pod := self.pod) is not None:
+                return ("sh", "-c", _IN_POD, "sh", pod.namespace, pod.name, pod.container, pod.files_name, *here)
             if host.is_pod or not self.works_while_stopped:
                 return (*host.words, *here)
             return ("sh", "-c", _IN_DOCKER, "sh", host.host, self.volumes.image, self.volumes.user, *here)
@@ -309,12 +352,14 @@ class NodeShell(Struct, frozen=True):
         return NodeFailed(printable(f"{self.name}: {what}" + (f": {words}" if words else "")))
 
 
-def shell_of(name: str, place: NodeDirectory, environment: Mapping[str, str], service: str) -> NodeShell:
+def shell_of(
+    name: str, place: NodeDirectory, environment: Mapping[str, str], service: str, pod: Pod | None = None
+) -> NodeShell:
     """Return the shell of a node. For a container, ask Docker how its files can be changed."""
     host = place.host
     is_docker = isinstance(host, ContainerHost) and not host.is_pod
     volumes = docker_of(environment).volumes(host.host) if is_docker and host is not None else _NO_VOLUMES
-    return NodeShell(name, place, environment, service, volumes)
+    return NodeShell(name, place, environment, service, volumes, None if is_docker else pod)
 
 
 async def _kill(processes: Iterable[asyncio.subprocess.Process]) -> None:

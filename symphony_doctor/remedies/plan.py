@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.action import Action, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Command, Operation
+from symphony_doctor.model.command import EDITOR, Command, Operation
+from symphony_doctor.model.container_commands import container_obstacle
 from symphony_doctor.model.container_files import is_in_container, why_unchangeable
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
@@ -94,6 +95,7 @@ def steps_of(
         return Refusal(f"unknown action {remedy.action}")
     prediction = Prediction(cluster)
     obstacle = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
+    obstacle = obstacle or ("" if remedy.action else _not_in_containers(remedy, cluster))
     if obstacle:
         return Refusal(obstacle)
     parameters = dict(remedy.parameters) if remedy.action else parameters_of(remedy)
@@ -147,6 +149,19 @@ def _unchangeable(step: Step, cluster: Cluster) -> str:
     if node is None or not path or not is_in_container(node) or not isinstance(node.pod, Seen):
         return ""
     return why_unchangeable(node.pod.value, path)
+
+
+def _not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
+    """Return why a procedure cannot be executed in the containers of its nodes."""
+    for each in remedy.commands:
+        node = cluster.node(each.node or "") if isinstance(each, Command) else None
+        if isinstance(each, str) or node is None or not is_in_container(node):
+            continue
+        if not isinstance(node.pod, Seen):
+            return f"the volumes of {node.name} are unknown: {node.pod.why}"
+        if each.arguments[:1] == (EDITOR,) and (reason := why_unchangeable(node.pod.value, each.arguments[-1])):
+            return reason
+    return container_obstacle(remedy.commands, cluster)
 
 
 def _not_controlled(names: list[str], reach: RepairAccess) -> str:

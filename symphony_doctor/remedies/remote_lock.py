@@ -45,13 +45,15 @@ async def locked_remotely(shells: Iterable[NodeShell]) -> AsyncIterator[None]:
     async with contextlib.AsyncExitStack() as stack:
         # in one order, so that two doctors never wait for each other's
         for shell in sorted(shells, key=lambda each: each.place.place):
-            await stack.enter_async_context(_held(shell))
+            # a pod that does not run has no shell; the locks of the other nodes keep a second doctor out
+            if shell.pod is None or not shell.pod.waiting:
+                await stack.enter_async_context(_held(shell))
         yield
 
 
 @contextlib.asynccontextmanager
 async def _held(shell: NodeShell) -> AsyncIterator[None]:
-    path, me = shell.path(NAME), json.dumps({**holder(), "id": secrets.token_hex(8)})
+    path, me = f"{shell.working_directory}/{NAME}", json.dumps({**holder(), "id": secrets.token_hex(8)})
     async with shell.started(_HOLD, path, me) as process:
         reader, writer = process.stdout, process.stdin
         if reader is None or writer is None:

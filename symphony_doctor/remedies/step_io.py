@@ -20,17 +20,21 @@ from typing import Any
 
 import nats.errors
 from msgspec import Struct
+from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.report import Report
 from symphony_doctor.remedies import files
 from symphony_doctor.remedies.access import Login
 from symphony_doctor.remedies.join_configuration import plan_nodes, read_nodes
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
-from symphony_doctor.sources.deadline import describe_connection_error
+from symphony_doctor.sources.deadline import Deadline, describe_connection_error, format_address
 from symphony_doctor.sources.nats.credentials import sign_in
+from symphony_doctor.sources.port_forward import forward_ports
+from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.host import split_location
 
 WINDOW = 3.0
@@ -52,6 +56,8 @@ class Endpoint(Struct, frozen=True):
     address: str
     tls: ssl.SSLContext | None = None
     tls_first: bool = False
+    pod: NodeShell | None = None
+    """the pod whose port is forwarded for the connection"""
 
 
 class StepIO:
@@ -286,21 +292,33 @@ async def connect(endpoints: Iterable[Endpoint], login: Login, seconds: float) -
     """Connect to the first server that lets us in. Raises ``RepairRefused`` where none does."""
     tried: list[str] = []
     for endpoint in endpoints:
-        client = Client()
-        try:
-            async with asyncio.timeout(seconds):
-                await client.connect(**_options(endpoint, login, seconds))
-                await _check_account(client, login)
-        except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError) as error:
-            tried.append(f"{endpoint.address}: {_words(error)}")
-            await _close(client)
-            continue
-        try:
+        async with contextlib.AsyncExitStack() as stack:
+            reachable = await _reachable(endpoint, seconds, stack)
+            if isinstance(reachable, Missing):
+                tried.append(reachable.why)
+                continue
+            client = Client()
+            stack.push_async_callback(_close, client)
+            try:
+                async with asyncio.timeout(seconds):
+                    await client.connect(**_options(reachable, login, seconds))
+                    await _check_account(client, login)
+            except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError) as error:
+                tried.append(f"{endpoint.address}: {_words(error)}")
+                continue
             yield client
-        finally:
-            await _close(client)
-        return
+            return
     raise RepairRefused(f"cannot log in to any server: {'; '.join(tried) or 'no known address'}")
+
+
+async def _reachable(endpoint: Endpoint, seconds: float, stack: contextlib.AsyncExitStack) -> Endpoint | Missing:
+    """Return the endpoint at an address of this machine if it is in a pod."""
+    shell = endpoint.pod
+    if shell is None or not isinstance(shell.place.host, ContainerHost):
+        return endpoint
+    port = int(endpoint.address.rpartition(":")[2])
+    found = await forward_ports(shell.place.host, (port,), shell.environment, Deadline.after(seconds), stack)
+    return found if isinstance(found, Missing) else replace(endpoint, address=format_address(*found[0][1:]))
 
 
 def _options(endpoint: Endpoint, login: Login, seconds: float) -> dict[str, Any]:

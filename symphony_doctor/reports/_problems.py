@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.command import EXPORT_CREDENTIALS, Command
+from symphony_doctor.model.command import EXPORT_CREDENTIALS, IN_BACKGROUND, Command
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._words import listing, one_line, paragraphs, plural, shorten
@@ -224,10 +224,14 @@ def _repairs(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
 
 def _commented_once(blocks: Iterable[tuple[str, ...]]) -> tuple[tuple[str, ...], ...]:
     """Leave out comments that are the last one before them, too: alike commands need them once."""
-    last, found = "", []
+    last, found = "", list[tuple[str, ...]]()
+    first = ""
     for block in blocks:
         lines = []
-        for line in block:
+        # the port forward of the first finding serves the others, too
+        is_forwarded = first.endswith(IN_BACKGROUND) and block[:1] == (first,)
+        first = first or "".join(block[:1])
+        for line in block[is_forwarded:]:
             if not line.startswith("#"):
                 lines.append(line)
             elif line != last:

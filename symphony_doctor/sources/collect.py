@@ -105,6 +105,9 @@ async def collect(
             for path in request.load_balancers
         )
     )
+    if describing.done():
+        # a pod that has never restarted has no previous log
+        files = [replace(each, pod=describing.result().get(each.directory, _NO_POD)) for each in files]
     files, given = await do(
         "logs",
         "reading",

@@ -66,7 +66,12 @@ class NodeHosts:
 
             session = self._sessions[node.place] = RemoteSession(host, node.place, self.environment)
             by_root = host.sudo or host.user == "root"
-            self._remote[node.place] = RemoteFiles(session, node.directory, node.place, by_root=by_root)
+            if host.program == "docker":
+                from symphony_doctor.sources.remote.docker_files import DockerFiles  # noqa: PLC0415
+
+                self._remote[node.place] = DockerFiles(session, node.directory, node.place)
+            else:
+                self._remote[node.place] = RemoteFiles(session, node.directory, node.place, by_root=by_root)
         return self._remote[node.place]
 
     async def server_processes(self, node: NodeDirectory, deadline: Deadline) -> Evidence[bytes]:
@@ -77,7 +82,7 @@ class NodeHosts:
         if report is not None:
             return Seen(report, node.place)
         late = Missing.of(Reason.TIMED_OUT, node.place, "while reading the processes of the host")
-        return self._remote[node.place].lost or late
+        return self._remote[node.place].lost or self._remote[node.place].without_shell or late
 
     def readers(self, fingerprint: Callable[[str], str]) -> tuple[TokenReader, StreamConfigReader]:
         """Return the decoders for the next look: they keep the JWTs and configurations of the looks before."""

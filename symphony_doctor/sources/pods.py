@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from functools import cache, partial
 from typing import TypeVar
 
 from msgspec.structs import replace
 
-from symphony_doctor.formats.services.kubernetes_objects import BudgetObject, IngressObject, PodObject, ServiceObject
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.kubernetes import Pod, PodService
+from symphony_doctor.formats.services.kubernetes_objects import (
+    BudgetObject,
+    IngressObject,
+    MachineObject,
+    PodObject,
+    ServiceObject,
+    StatefulSetObject,
+    objects_of_kind,
+)
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.kubernetes import IngressRoute, Pod, PodService
 from symphony_doctor.sources.discovery.docker import docker_of
 from symphony_doctor.sources.discovery.kubernetes import Kubectl, container_of, kubectl_of
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -19,6 +28,9 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 
 T = TypeVar("T")
 C = TypeVar("C")
+
+_ENOUGH_ZONES = 3
+"""With fewer zones, one of them always has a majority of the nodes."""
 
 
 def pods_of(
@@ -40,15 +52,28 @@ def pods_of(
 
 
 def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: Kubectl) -> dict[str, Evidence[Pod]]:
-    with ThreadPoolExecutor(4) as threads:
-        listing = threads.submit(kubectl.get, "pods", PodObject, "--namespace", namespace)
-        budgeting = threads.submit(kubectl.get, "poddisruptionbudgets", BudgetObject, "--namespace", namespace)
-        serving = threads.submit(kubectl.get, "services", ServiceObject, "--namespace", namespace)
-        routing = threads.submit(kubectl.get, "ingresses", IngressObject, "--namespace", namespace)
+    scope = ("--namespace", namespace)
+    # starting kubectl costs more than its requests
+    whole = kubectl.run("get", "pods,poddisruptionbudgets,services,ingresses,nodes", "--output=json", *scope)
+
+    def get(resource: str, name: str, kind: type[T]) -> tuple[T, ...] | Missing:
+        if isinstance(whole, bytes):
+            with contextlib.suppress(ValueError):
+                return objects_of_kind(whole, name, kind)
+        # one missing permission must not hide the other objects
+        return kubectl.get(resource, kind, *scope)
+
+    with ThreadPoolExecutor(5) as threads:
+        listing = threads.submit(get, "pods", "Pod", PodObject)
+        budgeting = threads.submit(get, "poddisruptionbudgets", "PodDisruptionBudget", BudgetObject)
+        serving = threads.submit(get, "services", "Service", ServiceObject)
+        routing = threads.submit(get, "ingresses", "Ingress", IngressObject)
+        machines = threads.submit(get, "nodes", "Node", MachineObject)
     pods, budgets, services, ingresses = listing.result(), budgeting.result(), serving.result(), routing.result()
     if isinstance(pods, Missing):
         return dict.fromkeys(hosts, pods)
     by_name = {each.metadata.name: each for each in pods}
+    workloads = cache(partial(kubectl.get, "statefulsets", StatefulSetObject, *scope))
     found: dict[str, Evidence[Pod]] = {}
     for place, host in hosts.items():
         pod = by_name.get(host.host)
@@ -59,8 +84,55 @@ def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: K
         protecting = _selected(budgets, "poddisruptionbudgets", partial(_budget_of, labels))
         leading = _with_ingresses(_selected(services, "services", partial(_service_of, pod)), ingresses)
         described = pod.described(container_of(pod, host.container))
-        found[place] = Seen(replace(described, budgets=protecting, services=leading), f"pod {namespace}/{host.host}")
+        described = replace(
+            described,
+            budgets=protecting,
+            services=leading,
+            ingress_routes=_ingress_routes(pod, services, ingresses),
+            zone=_zone(pod, machines.result()),
+            hidden_by=_hidden_by(pod, services),
+        )
+        if described.ready_probe is not None:
+            described = replace(described, starts_in_order=_starts_in_order(pod, workloads()))
+        found[place] = Seen(described, f"pod {namespace}/{host.host}")
     return found
+
+
+def _zone(pod: PodObject, machines: tuple[MachineObject, ...] | Missing) -> Evidence[str]:
+    if isinstance(machines, Missing):
+        # a role of one namespace cannot grant this, so the diagnosis is complete without it
+        return replace(machines, state=State.NOT_ASKED)
+    zones = {each.metadata.name: each.zone for each in machines if each.zone}
+    return Seen(zones.get(pod.spec.node_name, "") if len({*zones.values()}) >= _ENOUGH_ZONES else "", "nodes")
+
+
+def _starts_in_order(pod: PodObject, workloads: tuple[StatefulSetObject, ...] | Missing) -> Evidence[bool]:
+    if isinstance(workloads, Missing):
+        return workloads
+    own = (each for each in workloads if pod.workload == f"StatefulSet {each.metadata.name}")
+    return Seen(any(each.starts_in_order for each in own), pod.workload)
+
+
+def _hidden_by(pod: PodObject, services: tuple[ServiceObject, ...] | Missing) -> str:
+    own = (
+        () if isinstance(services, Missing) else (each for each in services if each.metadata.name == pod.spec.subdomain)
+    )
+    return next(
+        (each.metadata.name for each in own if each.is_headless and not each.spec.publish_not_ready_addresses), ""
+    )
+
+
+def _ingress_routes(
+    pod: PodObject, services: tuple[ServiceObject, ...] | Missing, ingresses: tuple[IngressObject, ...] | Missing
+) -> Evidence[tuple[IngressRoute, ...]]:
+    if isinstance(services, Missing):
+        return services
+    if isinstance(ingresses, Missing):
+        return ingresses
+    own = [each for each in services if each.selects(pod.metadata.labels)]
+    return Seen(
+        tuple(route for each in ingresses for service in own for route in each.routes(service, pod)), "ingresses"
+    )
 
 
 def _with_ingresses(

@@ -22,6 +22,7 @@ from symphony_doctor.sources.child_start import complete_start
 from symphony_doctor.sources.deadline import Deadline, format_address
 from symphony_doctor.sources.discovery.container import Container, address_map_of
 from symphony_doctor.sources.files.file_system import UnreachedError
+from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.network import query_network
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_addresses import DEFAULT_UI_PORT
@@ -46,10 +47,22 @@ async def query_pods(
     """
     pods = [each for each in nodes if isinstance(each.host, ContainerHost) and each.host.is_pod]
     configured = {each.directory: _configured_ports(each) for each in files}
+    running = {each.directory for each in files if isinstance(each.pod, Seen) and not each.pod.value.waiting}
     async with contextlib.AsyncExitStack() as stack:
         deadline = Deadline.after(request.seconds)
         forwarded = await asyncio.gather(
-            *(_forward(each, hosts, request.environment, deadline, stack) for each in pods)
+            *(
+                _forward(
+                    each,
+                    configured[each.place],
+                    hosts,
+                    request.environment,
+                    deadline,
+                    stack,
+                    is_running=each.place in running,
+                )
+                for each in pods
+            )
         )
         containers = {each.place: each.container for each in nodes}
         names: dict[str, str] = {}
@@ -64,12 +77,25 @@ async def query_pods(
                 ports = (*opened, *((each, _LOOPBACK, _refusing_port(stack)) for each in sorted(closed)))
                 containers[node.place] = replace(container, ports=ports)
                 names |= {format_address(_LOOPBACK, here): format_address(name, inside) for inside, _, here in ports}
-        seen = await query_network(request, files, address_map_of(containers.items(), hosts.addresses), reading)
+        seen = await query_network(
+            _through(request, frozenset(names)), files, address_map_of(containers.items(), hosts.addresses), reading
+        )
 
     def with_names(text: str) -> str:
         return _ADDRESS.sub(lambda found: names.get(found[0], found[0]), text)
 
-    return [*with_texts(seen, with_names), *unreachable]
+    return [*with_texts(tuple(seen), with_names), *unreachable]
+
+
+def _through(request: Request, forwarded: frozenset[str]) -> Request:
+    def changed(credentials: Credentials) -> Credentials:
+        return replace(credentials, tls=replace(credentials.tls, forwarded=forwarded))
+
+    return replace(
+        request,
+        credentials=changed(request.credentials) if request.credentials is not None else None,
+        further_credentials=tuple(map(changed, request.further_credentials)),
+    )
 
 
 def _configured_ports(files: NodeFiles) -> set[int]:
@@ -95,23 +121,39 @@ def _refusing_port(stack: contextlib.AsyncExitStack) -> int:
 
 async def _forward(
     node: NodeDirectory,
+    configured: set[int],
     hosts: NodeHosts,
     environment: Mapping[str, str],
     deadline: Deadline,
     stack: contextlib.AsyncExitStack,
+    *,
+    is_running: bool,
 ) -> Sequence[tuple[int, str, int]] | Missing:
     """Forward the ports of one pod, and return them as ``Container.ports``."""
     host = node.host
     if not isinstance(host, ContainerHost):
         return ()
     try:
-        ports = sorted(await hosts.remote(node, host).listening_ports(deadline))[:_MOST_PORTS]
+        listening = await hosts.remote(node, host).listening_ports(deadline)
     except UnreachedError as error:
-        return error.missing
+        if not is_running or not configured:
+            return error.missing
+        listening = frozenset(configured)  # forwarding needs no shell
     except TimeoutError:
         return Missing.of(Reason.TIMED_OUT, node.place, "while reading the open ports")
-    if not ports:
-        return ()
+    # with hostNetwork, all ports of the machine are listed
+    ports = sorted(listening, key=lambda port: (port not in configured, port))[:_MOST_PORTS]
+    return await forward_ports(host, ports, environment, deadline, stack) if ports else ()
+
+
+async def forward_ports(
+    host: ContainerHost,
+    ports: Sequence[int],
+    environment: Mapping[str, str],
+    deadline: Deadline,
+    stack: contextlib.AsyncExitStack,
+) -> Sequence[tuple[int, str, int]] | Missing:
+    """Forward ports of a pod until the stack ends; return each as (port in the pod, host here, port here)."""
     program = shutil.which("kubectl", path=environment.get("PATH")) or "kubectl"
     wanted = (f":{port}" for port in ports)
     process = await _started(
@@ -137,8 +179,8 @@ async def _forward(
                 "utf-8", "replace"
             )
             why = f"kubectl port-forward failed: {harmless_line(errors)}"
-            return missing_permission(node.place, errors) or Missing.of(Reason.NO_CONNECTION, node.place, why)
-    return Missing.of(Reason.TIMED_OUT, node.place, "during kubectl port-forward")
+            return missing_permission(host.url, errors) or Missing.of(Reason.NO_CONNECTION, host.url, why)
+    return Missing.of(Reason.TIMED_OUT, host.url, "during kubectl port-forward")
 
 
 async def _started(

@@ -9,7 +9,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 from symphony_doctor.model.log import Log
-from symphony_doctor.sources.files.file_system import FileSystem
+from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -46,7 +46,7 @@ class Request(Struct, frozen=True):
     samples: int = 1
     interval: float = 5.0
     record: Callable[[str, str, bytes], None] | None = None
-    keep_log: Callable[[Log, FileSystem], None] | None = None
+    keep_log: Callable[[Log, LogFiles], None] | None = None
     read_logs: bool = True
     read_data: bool = True
     logs_since: float | None = None

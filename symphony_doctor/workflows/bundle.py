@@ -35,6 +35,7 @@ from symphony_doctor.bundles.readable_files import node_folders, readable_files,
 from symphony_doctor.bundles.write import clean, complete, fit, pack
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import os_error_message, replace_file
+from symphony_doctor.engine.addressing import with_services
 from symphony_doctor.engine.diagnose import coverage, diagnose
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.secrets import find as secret_values
@@ -47,7 +48,7 @@ from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports._summary import lacking_lines
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, UnreachedError
+from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
 from symphony_doctor.sources.files.reading import read_file
 from symphony_doctor.sources.logs.parts import tail_of
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
@@ -68,7 +69,7 @@ def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> Iterat
     # mutes are for who sees them every day: support is told of everything
     told = replace(judging, mutes=())
     report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=told)
-    report, _ = known.clean_value(printed(report, cluster))
+    report, _ = known.clean_value(with_services(printed(report, cluster), cluster, {}))
     yield BundleFile(REPORT, FORMATS["json"](report).encode())
     yield BundleFile(REPORT_TEXT, FORMATS["terminal"](report, verbosity=1).encode("utf-8", "backslashreplace"))
     yield BundleFile(REPORT_HTML, FORMATS["html"](report).encode("utf-8", "backslashreplace"))
@@ -77,7 +78,7 @@ def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> Iterat
 def readable_texts(
     cluster: Cluster,
     answers: Answers,
-    logs: Mapping[Log, FileSystem],
+    logs: Mapping[Log, LogFiles],
     since: float | None,
     known: Secrets,
     shown: Cluster,
@@ -105,7 +106,7 @@ def _file(text: BundleText, content: str, origin: str) -> BundleFile:
 
 
 def _log_tails(
-    cluster: Cluster, folders: dict[str, str], logs: Mapping[Log, FileSystem], since: float | None
+    cluster: Cluster, folders: dict[str, str], logs: Mapping[Log, LogFiles], since: float | None
 ) -> Iterator[BundleText]:
     """Yield the end of each log that was read, once where it is of several nodes."""
     done: set[tuple[int, str]] = set()
@@ -224,7 +225,7 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
 
     A secret that is still in a file is masked there; a file in which that cannot be is left out.
     """
-    logs = dict[Log, FileSystem]()
+    logs = dict[Log, LogFiles]()
     async with node_hosts(request.directories, request.environment) as hosts:
         key = bundle_key(await configurations(request, hosts))
         known = remember(Secrets(key))
@@ -266,7 +267,7 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
     )
 
 
-def _with(request: Request, wish: BundleOptions, answers: Answers, logs: dict[Log, FileSystem]) -> Request:
+def _with(request: Request, wish: BundleOptions, answers: Answers, logs: dict[Log, LogFiles]) -> Request:
     return replace(
         request,
         keep_log=logs.__setitem__,

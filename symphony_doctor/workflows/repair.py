@@ -24,8 +24,7 @@ from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.container_files import keeps_name
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.container_commands import pod_of
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, Verdict
 from symphony_doctor.model.report import Report
@@ -163,7 +162,8 @@ def reach_of(request: Request, repair_options: RepairOptions, cluster: Cluster) 
     reachable = _shells(request, repair_options, cluster)
     for node in cluster.nodes:
         for each in request.directories:
-            files = (str(each.directory / "nats.config"), str(each.directory / "symphony.config"))
+            symphony = each.directory / "symphony.config" if each.host is None else each.symphony_config
+            files = (str(each.directory / "nats.config"), str(symphony))
             # a directory of another host may have the same path
             if node.directory != each.place or (node.nats_config.where, node.symphony_config.where) != files:
                 continue
@@ -171,10 +171,13 @@ def reach_of(request: Request, repair_options: RepairOptions, cluster: Cluster) 
                 directories[node.name] = each.directory
             else:
                 remote[node.name] = reachable[node.name]
-    # a pod that is stopped starts again by itself
     stoppable = {name: each for name, each in reachable.items() if each.works_while_stopped}
     shells = stoppable if repair_options.restart else {}
-    return RepairAccess(by_account(given), directories, request.tls, shells, remote, repair_options.temporary_keys)
+    named = {node.name for node in cluster.nodes if any(node.client_url == each.text for each in request.servers)}
+    pods = {name: each for name, each in reachable.items() if each.pod is not None and name not in named}
+    return RepairAccess(
+        by_account(given), directories, request.tls, shells, remote, repair_options.temporary_keys, pods
+    )
 
 
 def extra_parameters(repair_options: RepairOptions) -> dict[str, str]:
@@ -247,7 +250,7 @@ async def look_and_repair(
                 if fresh
                 else (judge(setting.request, setting.rules, cluster), cluster)
             )
-            restarted = await _restart(setting, repair_options, fresh, seen, notify, in_vain)
+            restarted = await _restart(setting, repair_options, fresh, seen, notify, in_vain, chosen)
         has_restarted = bool(restarted)
         was_restarted |= has_restarted
         in_vain |= {(found.id, name) for found in report.roots for name in restarted}
@@ -281,7 +284,7 @@ async def _remove_left_keys(
     if keys.left(cluster):
         with locked([journal.directory]):
             try:
-                await keys.remove_left(cluster, endpoints_of(cluster, reach.tls))
+                await keys.remove_left(cluster, endpoints_of(cluster, reach))
             except RepairRefused as error:
                 tell(f"temporary signing keys of an interrupted repair were not removed: {error}")
 
@@ -289,7 +292,7 @@ async def _remove_left_keys(
 async def _look(setting: RepairSetting, rules: Iterable[Check], problems: Iterable[str] = ()) -> tuple[Report, Cluster]:
     """Diagnose again, at the present addresses of containers."""
     request = setting.request
-    if any(isinstance(each.host, ContainerHost) for each in request.directories):
+    if any(each.container is not None or isinstance(each.host, ContainerHost) for each in request.directories):
         directories = await asyncio.to_thread(with_containers, request.directories, request.environment)
         request = replace(request, directories=directories)
     return await diagnose_with_snapshot(request, rules, setting.known, problems=problems)
@@ -318,18 +321,20 @@ async def _restart(
     seen: tuple[Report, Cluster],
     notify: Callable[[str], None],
     in_vain: Collection[tuple[str, str]],
+    chosen: Iterable[Check],
 ) -> frozenset[str]:
     async def look() -> tuple[Report, Cluster]:
         return await _look(setting, setting.rules)
 
     return await restart_nodes(
-        _restartable(setting.request, repair_options, seen[1]),
+        _shells(setting.request, repair_options, seen[1]),
         outcomes,
         seen,
         look,
         lambda question: repair_options.yes or (sys.stdin.isatty() and confirm(question)),
         lambda text: print_message(text, setting.known, notify),
         in_vain,
+        {each.code for each in setting.rules} - {each.code for each in chosen},
     )
 
 
@@ -344,17 +349,11 @@ def _shells(request: Request, repair_options: RepairOptions, cluster: Cluster) -
             replace(places[node.directory], name=node.name),
             request.environment,
             services.get(node.name) or services.get("") or found[node.directory] or DEFAULT_SERVICE,
+            pod_of(node),
         )
         for node in cluster.nodes
         if node.directory in places
     }
-
-
-def _restartable(request: Request, repair_options: RepairOptions, cluster: Cluster) -> dict[str, NodeShell]:
-    """Return the nodes that can be restarted: of pods, those that come back under their name."""
-    every = _shells(request, repair_options, cluster)
-    pods = {node.name: node.pod.value for node in cluster.nodes if isinstance(node.pod, Seen)}
-    return {name: each for name, each in every.items() if name not in pods or keeps_name(pods[name])}
 
 
 def _has_failed(outcomes: Iterable[Outcome], left: Report) -> bool:
@@ -395,7 +394,7 @@ async def repair(
         told.add(shown)
     if repair_options.dry_run and repair_options.restart:
         restarts = planned_restarts(
-            _restartable(setting.request, repair_options, seen.cluster), plan.steps, (seen.report, seen.cluster)
+            _shells(setting.request, repair_options, seen.cluster), plan.steps, (seen.report, seen.cluster)
         )
         print_message(restarts_text(restarts), setting.known, notify)
     agreed = frozenset[str]() if repair_options.dry_run else confirm_plan(plan, repair_options, progress)

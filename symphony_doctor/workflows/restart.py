@@ -43,15 +43,21 @@ _LOOKS: Final = frozenset(
 """Programs of remedies that change nothing. Those of Docker Compose stand for the ones of systemd."""
 
 
-def due(report: Report, outcomes: Iterable[Outcome], in_vain: Collection[tuple[str, str]] = ()) -> dict[str, Operation]:
+def due(
+    report: Report,
+    outcomes: Iterable[Outcome],
+    in_vain: Collection[tuple[str, str]] = (),
+    ignored: Collection[str] = (),
+) -> dict[str, Operation]:
     """Return the nodes that a start or restart repairs, those to be started first.
 
     These are the nodes of root findings whose first remedy is nothing else, and of files that a repair has written.
-    ``in_vain`` are findings that a restart of a node did not repair.
+    ``in_vain`` are findings that a restart of a node did not repair. The checks with the codes in ``ignored``
+    cause no restart.
     """
     found: dict[str, Operation] = {}
     for item in report.roots:
-        if item.severity > Severity.INFO and item.finding.remedies:
+        if item.severity > Severity.INFO and item.finding.remedies and item.code not in ignored:
             services = _services(item.finding.remedies[0].commands)
             found = {name: each for name, each in services.items() if (item.id, name) not in in_vain} | found
     for outcome in outcomes:
@@ -133,6 +139,7 @@ async def restart_nodes(
     agree: Callable[[str], bool],
     tell: Tell,
     in_vain: Collection[tuple[str, str]] = (),
+    ignored: Collection[str] = (),
 ) -> frozenset[str]:
     """Start or restart the nodes that need it, and return them.
 
@@ -140,7 +147,7 @@ async def restart_nodes(
     ``shells`` are the nodes whose services can be controlled from here, ``seen`` the cluster after the repairs.
     """
     report, cluster = seen
-    wanted = due(report, outcomes, in_vain)
+    wanted = due(report, outcomes, in_vain, ignored)
     reachable = [name for name in wanted if name in shells]
     if missing := [name for name in wanted if name not in shells]:
         is_unknown = any(node.directory is None for node in cluster.nodes if node.name in missing)
@@ -149,7 +156,9 @@ async def restart_nodes(
         return frozenset()
     done: set[str] = set()
     restarted: set[str] = set()
-    while left := {name: each for name, each in due(report, outcomes, in_vain).items() if name in shells.keys() - done}:
+    while left := {
+        name: each for name, each in due(report, outcomes, in_vain, ignored).items() if name in shells.keys() - done
+    }:
         name, operation = next(iter(left.items()))
         done.add(name)
         until = time.monotonic() + ELECTION

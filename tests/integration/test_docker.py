@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -14,16 +13,15 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 
-from .containers import CAN_RUN, WHY, Daemon, daemon
+from .containers import CAN_RUN, COMPOSE, WHY, Daemon, daemon, paste
 from .images import IMAGE
 from .kubernetes import wait
 from .live_nodes import assert_seen_whole
-from .program import Done, doctor, listing
+from .program import Done, doctor, free_port, listing
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not CAN_RUN, reason=WHY)]
 
 NODES = ("node1", "node2", "node3")
-COMPOSE = shutil.which("docker-compose", path=f"{os.environ.get('COMPOSE_PROGRAMS', '')}:{os.environ['PATH']}")
 
 
 @pytest.fixture(scope="module")
@@ -68,6 +66,11 @@ def test_the_verdict_is_that_of_the_directories(docker: Daemon, origin: Path, tm
 
     assert expected.codes >= {"AC001"}
     assert verdict(found) == verdict(expected)
+    docker.docker("stop", "--time=0", "copy-node2", "copy-node3")
+    copied = doctor("run", "--offline", "--format=json", "--timeout=30s", *there, environment=docker.environment)
+    assert [verdict(copied)[each] for each in ("findings", "coverage")] == [
+        verdict(expected)[each] for each in ("findings", "coverage")
+    ]
     assert listing(tmp_path) == before
 
 
@@ -77,24 +80,38 @@ def test_live_nodes_are_asked_at_their_addresses(docker: Daemon, start: Callable
     assert_seen_whole(lab, urls, docker.environment)
 
 
-def test_what_cannot_be_read_is_explained(docker: Daemon, origin: Path, tmp_path: Path) -> None:
+def test_an_image_without_a_shell_is_read_within_the_same_limits(docker: Daemon, origin: Path, tmp_path: Path) -> None:
     (tmp_path / "Dockerfile").write_text(f"FROM {IMAGE}\nRUN rm /bin/sh\n")
     docker.docker("build", "--quiet", "--network=none", "--tag=bare", tmp_path)
-    docker.docker("run", "--detach", "--init", "--name=bare", "--network=none", "bare", "sleep", "100000")
-    stopped = hold(docker, origin / "node1", "stopped", "--network=none")
-    docker.docker("stop", "--time=0", "stopped")
+    node = shutil.copytree(origin / "node1", tmp_path / "node1")
+    first, second, *_ = sorted((node / "accounts").glob("*.jwt"))
+    first.write_text("damaged")
+    second.unlink()
+    second.symlink_to("/etc/hostname")
+    with (node / "storage" / "jetstream" / "large").open("wb") as large:
+        large.truncate(300 * 1024 * 1024)
+    docker.docker("run", "--detach", "--init", "--name=bare", "--network=none", f"--volume={node}:/opt", "bare")
 
+    done = doctor(
+        "run", "--offline", "--format=json", "--timeout=30s", "--node=docker://bare/opt", environment=docker.environment
+    )
+
+    assert any(first.stem == each["subject"]["name"] for each in done.findings("AC003"))
+    assert "is behind a link to /etc/hostname" in done.out
+    assert "exceeds 268,435,456 bytes" in done.out
+    assert not any(code.startswith(("JS", "DL")) for code in done.codes)
+
+
+def test_what_cannot_be_read_is_explained(docker: Daemon, tmp_path: Path) -> None:
     def why(url: str, environment: dict[str, str] = docker.environment) -> str:
         done = doctor("run", "--offline", "--format", "json", "--node", url, environment=environment)
         assert done.status == 3, done.out
         assert done.codes == set()
         return str(done.check("CF001")["reason"])
 
-    assert "the container is not running" in why(stopped)
-    assert "the image has no shell" in why("docker://bare/opt/symphony")
     assert "the container does not exist" in why("docker://nobody/opt/symphony")
     nowhere = {**docker.environment, "DOCKER_HOST": f"unix://{tmp_path}/none.sock"}
-    assert "the Docker daemon does not respond" in why(stopped, nowhere)
+    assert "the Docker daemon does not respond" in why("docker://nobody/opt/symphony", nowhere)
 
 
 def test_restart_loops_and_kills_for_memory_are_found(docker: Daemon, origin: Path) -> None:
@@ -260,10 +277,6 @@ def test_nodes_in_containers_are_repaired_restarted_and_put_back(docker: Daemon,
 @pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")
 def test_a_compose_project_is_repaired_and_restarted(docker: Daemon, origin: Path, tmp_path: Path) -> None:
     """The doctor finds all it needs in the directory of the Compose file."""
-    plugins = tmp_path / "settings" / "cli-plugins"
-    plugins.mkdir(parents=True)
-    (plugins / "docker-compose").symlink_to(str(COMPOSE))
-    project = Daemon({**docker.environment, "DOCKER_CONFIG": str(plugins.parent)})
     services = {
         name: {
             "image": IMAGE, "init": True, "network_mode": "host", "stop_grace_period": "1s",
@@ -280,15 +293,57 @@ def test_a_compose_project_is_repaired_and_restarted(docker: Daemon, origin: Pat
     access = ("--docker", "--creds", str(origin / "credentials" / "system.creds"))
 
     def call(*arguments: str) -> Done:
-        return doctor(*arguments, *access, environment=project.environment, directory=tmp_path, within=400)
+        return doctor(*arguments, *access, environment=docker.environment, directory=tmp_path, within=400)
 
     # those of other tests listen on the same ports
     docker.docker("rm", "--force", *NODES, check=False)
-    project.docker("compose", "-f", file, "up", "--detach")
+    docker.docker("compose", "-f", file, "up", "--detach")
     wait(lambda: call("run", "--select", "RT001").status == 1, "the fault")
     done = call("run", "--fix", "--yes", "--restart", "--journal", str(tmp_path / "journal"))
 
     assert done.status == 0, done.out + done.err
     assert "node2: restart" in done.err
     assert config.read_text() == healthy
-    project.docker("compose", "-f", file, "down")
+    docker.docker("compose", "-f", file, "down")
+
+
+@pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")
+def test_the_daemon_is_believed_before_the_compose_file(docker: Daemon, origin: Path, tmp_path: Path) -> None:
+    """The file was changed after the start. The log is the output of the container."""
+    node, port = shutil.copytree(origin / "node1", tmp_path / "node1"), free_port()
+    (node / "nats.config").write_text("server_name: node1, host: 127.0.0.1, port: $PORT\n")
+    service = {"image": IMAGE, "volumes": ["./node1:/opt"], "command": ["nats-server", "-c", "/opt/nats.config"]}
+    file = tmp_path / "compose.yaml"
+
+    def describe(**settings: object) -> None:
+        file.write_text(json.dumps({"name": "edited", "services": {"symphony": {**service, **settings}}}))
+
+    def coverage() -> list[list[str]]:
+        done = doctor("run", "--docker", "--format=json", environment=docker.environment, directory=tmp_path)
+        return [done.report["summary"]["coverage"][each] for each in ("info", "logs")]
+
+    (node / "nats.log").unlink()
+    describe(network_mode="host", environment={"PORT": str(port)})
+    docker.docker("compose", "-f", file, "up", "--detach")
+    describe(environment={"PORT": "1"})
+    wait(lambda: coverage() == [["node1"]] * 2, "the greeting and the log")
+    docker.docker("compose", "-f", file, "down")
+
+
+@pytest.mark.thorough
+def test_the_printed_commands_move_the_store_of_a_stopped_container(
+    docker: Daemon, origin: Path, tmp_path: Path
+) -> None:
+    serve(docker, origin, tmp_path, {name: (f"{tmp_path / name}:/opt/symphony",) for name in NODES})
+    access = (*(f"--node=docker://{name}/opt/symphony" for name in NODES), f"--creds={origin}/credentials/system.creds")
+    assert doctor("run", "--wait=50s", *access, environment=docker.environment).status == 0
+    node = tmp_path / "node2"
+    streams = {each.stat().st_ino for each in node.rglob("streams/*/msgs")}
+    (node / "nats.config").write_text((node / "nats.config").read_text().replace('"storage"', '"/opt/symphony/new"'))
+
+    paste(
+        docker.environment, doctor("run", "--format=json", *access, environment=docker.environment).findings("DL004")[0]
+    )
+
+    assert {each.stat().st_ino for each in (node / "new").rglob("streams/*/msgs")} == streams != set()
+    docker.docker("rm", "--force", *NODES)

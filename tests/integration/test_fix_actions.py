@@ -20,11 +20,11 @@ from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.model.action import Access
-from symphony_doctor.remedies.access import log_in
+from symphony_doctor.remedies.access import RepairAccess, log_in
 from symphony_doctor.remedies.executor import endpoints_of
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.step_io import connect
-from symphony_doctor.sources.nats.credentials import Tls, creds_file
+from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
@@ -105,7 +105,7 @@ def test_a_made_user_can_do_nothing_but_what_its_step_needs(start: Callable[...,
         cluster = await observe(request, new_secrets())
         login = await log_in(Access(key, (allowed,)), reach_of(request, RepairOptions(), cluster), cluster, time.time())
         assert login.credentials is None
-        async with connect(endpoints_of(cluster, Tls()), login, 5.0) as client:
+        async with connect(endpoints_of(cluster, RepairAccess({}, {})), login, 5.0) as client:
             answer = await client.request(allowed, b"", timeout=5)
             assert json.loads(answer.data)["config"]["name"] == stream
             for subject in (f"$JS.API.STREAM.DELETE.{stream}", "$KV.symphony_roles.record-0", "$JS.API.INFO"):

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
 import shutil
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from symphony_doctor.lab import certificates
+from symphony_doctor.lab.cluster import Lab
+from tests.places.runtimes import Pods
+
+from .containers import paste
 from .images import IMAGE, save_layer
 from .kubernetes import CAN_RUN, WHY, Kubernetes, cluster, import_image, wait
 from .program import Done, doctor
@@ -118,7 +125,10 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory, origin: Path) -> Iterat
             "containers that run",
         )
         credentials = ("--creds", str(origin / "credentials" / "system.creds"))
-        wait(lambda: run(found, "--wait", "30s", *credentials).report["summary"]["error"] == 0, "a healthy cluster")
+        wait(
+            lambda: run(found, "--wait", "30s", "--ignore=K8003", *credentials).report["summary"]["error"] == 0,
+            "a healthy cluster",
+        )
         yield found
 
 
@@ -313,6 +323,222 @@ def test_nodes_in_pods_are_repaired_restarted_and_put_back(
     assert path.read_text() == broken
     path.write_text(healthy)
     wait(lambda: call("ok-to-stop", "symphony-1", *access).status == 0, "a cluster in which a node can be stopped")
+
+
+@pytest.mark.parametrize("by_hand", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_a_store_is_moved_while_its_pod_is_stopped(
+    kubernetes: Kubernetes, origin: Path, tmp_path: Path, *, by_hand: bool
+) -> None:
+    """A store_dir outside the volume is refused first: the second pod would take the data with it."""
+    access = (f"--kubernetes={NAMESPACE}", "--timeout=20s", f"--creds={origin}/credentials/system.creds")
+    node, new = kubernetes.root.parent / "data" / "symphony-2", f"moved-{by_hand}"
+    config = node / "nats.config"
+    identity = ("get", "pods", "-n", NAMESPACE, "-o", "jsonpath={.items[*].metadata.uid}")
+
+    def call(*arguments: str) -> Done:
+        return doctor(*arguments, *access, environment=kubernetes.environment, within=400)
+
+    def with_store(path: str) -> dict[str, Any]:
+        config.write_text(re.sub(r"store_dir: .*", f'store_dir: "{path}"', config.read_text()))
+        return call("run", "--format=json").findings("DL004")[0]
+
+    assert call("run", "--wait=2m", "--ignore=K8003").status == 0
+    pods, blocks = kubernetes.kubectl(*identity), {each.stat().st_ino for each in node.rglob("streams/*/msgs")}
+    (refusal,) = with_store("/elsewhere")["remedies"][0]["commands"]
+    assert "is not on a persistent volume" in refusal
+    assert "persistent volume" in " ".join(call("fix", "--dry-run", "--restart").out.split())
+    finding = with_store(f"/opt/symphony/{new}")
+
+    if by_hand:
+        # first the doctor tries it, in a namespace that refuses the second pod
+        policy = ("label", "namespace", NAMESPACE)
+        kubernetes.kubectl(*policy, "pod-security.kubernetes.io/enforce=restricted")
+        refused = call("run", "--fix", "--yes", "--restart", "--select=DL004", f"--journal={tmp_path}")
+        kubernetes.kubectl(*policy, "pod-security.kubernetes.io/enforce-")
+        assert "PodSecurity" in refused.out + refused.err
+        assert "@stopped" not in kubernetes.kubectl("get", "pods", "-n", NAMESPACE, "-o", "json")
+        assert "sudo" not in paste(kubernetes.environment, finding)
+    else:
+        done = call("run", "--fix", "--yes", "--restart", f"--journal={tmp_path}")
+        assert done.status == 0, done.out + done.err
+
+    assert {each.stat().st_ino for each in (node / new).rglob("streams/*/msgs")} == blocks != set()
+    assert kubernetes.kubectl(*identity) == pods
+    assert call("run", "--wait=2m", "--ignore=K8003").status == 0
+
+
+@pytest.mark.thorough
+def test_a_pod_that_was_left_stopped_is_the_only_root_cause(kubernetes: Kubernetes, origin: Path) -> None:
+    """Its server has another name than the pod, which only its log reveals."""
+    access = (f"--kubernetes={NAMESPACE}", f"--creds={origin}/credentials/system.creds", "--ignore=K8003")
+    kubernetes.kubectl("set", "image", "-n", NAMESPACE, "pod/symphony-0", f"symphony={IMAGE}@stopped")
+
+    def roots() -> list[dict[str, Any]]:
+        done = run(kubernetes, *access)
+        found = [each for each in done.report["findings"] if not each["cause"] and each["severity"] == "error"]
+        return found if "QU002" in done.codes else []
+
+    wait(lambda: [each["title"] for each in roots()] == ["Pod symphony-0 is stopped for a repair"], "one root cause")
+    paste(kubernetes.environment, run(kubernetes, *access).findings("K8001")[0])
+    assert run(kubernetes, "--wait=2m", *access).status == 0
+
+
+@pytest.mark.skipif(shutil.which("nats") is None, reason="needs the nats command line")
+def test_an_account_is_pushed_through_a_forwarded_port(kubernetes: Kubernetes, origin: Path, tmp_path: Path) -> None:
+    """First by hand, then by the doctor. A bundle has the same finding."""
+    access = (f"--kubernetes={NAMESPACE}", "--timeout=20s", f"--creds={origin}/credentials/system.creds")
+    first, second, *_ = (
+        kubernetes.root.parent / "data" / "symphony-1" / "accounts" / f"{each.key}.jwt"
+        for each in Lab.open(origin).keys.users
+    )
+
+    def call(*arguments: str) -> Done:
+        return doctor(*arguments, *access, environment=kubernetes.environment, within=400)
+
+    first.unlink()
+    collected = call("bundle", "collect", f"--output={tmp_path}/bundle.tar.gz")
+    assert collected.status == 0, collected.err
+    with tarfile.open(tmp_path / "bundle.tar.gz") as archive:
+        assert sum(name.endswith("/log-tail.txt") for name in archive.getnames()) == len(PODS)
+    (bundled,) = doctor("run", "--format=json", f"--bundle={tmp_path}/bundle.tar.gz").findings("AC001")
+    assert "kubectl -n prod exec" in "".join(bundled["remedies"][0]["commands"])
+    assert ":4222 >/dev/null &" in paste(kubernetes.environment, call("run", "--format=json").findings("AC001")[0])
+    assert first.exists()
+    second.unlink()
+    done = call("run", "--fix", "--yes", f"--journal={tmp_path}/journal")
+    assert second.exists(), done.out + done.err
+
+
+def test_k8008_fault_and_k8009_fault_a_chart_that_never_starts(kubernetes: Kubernetes, tmp_path: Path) -> None:
+    """The first pod waits for a quorum, so no second one is created. The Ingress names two wrong ports."""
+    namespace = "ordered"
+    scope = {"name": "symphony", "namespace": namespace}
+    ordered = workload(tmp_path, namespace)
+    ordered["spec"]["podManagementPolicy"] = "OrderedReady"
+    pod = ordered["spec"]["template"]["spec"]
+    pod["volumes"] = [{"name": "files", "projected": {"sources": [{"configMap": {"name": "symphony"}}]}}]
+    (container,) = pod["containers"]
+    container["command"] = ["nats-server", "-c", "/etc/symphony/nats.config"]
+    container["volumeMounts"] = [{"name": "files", "mountPath": "/etc/symphony"}]
+    container["readinessProbe"] = {"httpGet": {"path": "/healthz", "port": 8222}}
+    container["env"].append({"name": "PORT", "valueFrom": {"configMapKeyRef": {"name": "symphony", "key": "port"}}})
+    config = """server_name: $POD, port: $PORT, http: 8222, jetstream { store_dir: /tmp }
+cluster { name: east, port: 6222, routes: [nats://symphony-1.symphony:6222, nats://symphony-2.symphony:6222] }
+"""
+    paths = [
+        {
+            "path": f"/{port}",
+            "pathType": "Prefix",
+            "backend": {"service": {"name": "symphony", "port": {"number": port}}},
+        }
+        for port in (80, 81, 4222)
+    ]
+    ports = [{"name": "ui", "port": 80, "targetPort": 8080}, {"name": "nats", "port": 4222}]
+    kubernetes.apply(
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}},
+        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": scope, "data": {"nats.config": config, "port": "4222"}},
+        {
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": scope,
+            "spec": {"clusterIP": "None", "selector": _LABELS, "ports": ports},
+        },
+        {
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "Ingress",
+            "metadata": scope,
+            "spec": {"rules": [{"http": {"paths": paths}}]},
+        },
+        ordered,
+    )
+    wait(lambda: "Running" in kubernetes.kubectl("get", "pods", "-n", namespace), "the first pod")
+
+    def found() -> dict[str, Any]:
+        done = run(kubernetes, "--offline", f"--kubernetes={namespace}", "--select=K8008,K8009")
+        return {each["title"]: each for each in done.report["findings"]}
+
+    before, hidden = found(), "Service symphony hides pods from routes until they are ready"
+    assert before.keys() == {
+        hidden,
+        "StatefulSet symphony starts each pod only after the previous one is ready",
+        "Ingress symphony uses port 81, which Service symphony does not forward",
+        "Ingress symphony forwards HTTP to the NATS client port",
+    }
+    paste(kubernetes.environment, before[hidden])
+    assert found().keys() == before.keys() - {hidden}
+    assert kubernetes.kubectl("get", "pods", "-n", namespace, "-o", "name").split() == ["pod/symphony-0"]
+    kubernetes.kubectl("delete", "namespace", namespace, "--wait=false")
+
+
+def deployment(node: Path, data: Path) -> dict[str, Any]:
+    """Return a Deployment for one node of a lab, whose store is the root of a volume."""
+    labels, paths = {"node": node.name}, {"files": (node, "/opt/symphony"), "data": (data, "/data")}
+    container = {
+        "name": "symphony", "image": IMAGE, "workingDir": "/opt/symphony",
+        "command": ["nats-server", "-c", "/opt/symphony/nats.config"],
+        "volumeMounts": [{"name": name, "mountPath": inside} for name, (_, inside) in paths.items()],
+    }  # fmt: skip
+    volumes = [{"name": name, "hostPath": {"path": str(outside)}} for name, (outside, _) in paths.items()]
+    pod = {"hostNetwork": True, "containers": [container], "volumes": volumes}
+    return {
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": node.name, "namespace": "single"},
+        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}},
+    }  # fmt: skip
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("fault", "code"), [("wizard-per-node", "ID004"), ("cluster-name", "RT001")])
+def test_pods_of_deployments_are_repaired(kubernetes: Kubernetes, tmp_path: Path, fault: str, code: str) -> None:
+    """The first repair replaces stores on volumes, the second one restarts a pod. Each pod keeps its name."""
+
+    async def make() -> Lab:
+        async with Lab.running(tmp_path / "lab") as lab:
+            await lab.break_(fault)
+            return lab
+
+    lab = asyncio.run(make())
+    kubernetes.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "single"}})
+    for node in lab.nodes:
+        config = node.directory / "nats.config"
+        config.write_text(config.read_text().replace('"storage"', '"/data"'))
+        kubernetes.apply(deployment(node.directory, (node.directory / "storage").rename(tmp_path / node.name)))
+    streams = {each.relative_to(tmp_path / "node1") for each in (tmp_path / "node1").glob("jetstream/*/streams/*")}
+    kubernetes.kubectl("wait", "-n", "single", "--for=condition=Available", "deployments", "--all")
+    pods = kubernetes.kubectl("get", "pods", "-n", "single", "-o", "name").split()
+    access = ("--kubernetes=single", "--timeout=20s", f"--creds={lab.system_credentials}", "--ignore=UI001")
+
+    def call(*arguments: str) -> Done:
+        return doctor("run", *arguments, *access, environment=kubernetes.environment, within=600)
+
+    wait(lambda: code in call("--format=json").codes, "the fault")
+    confirmed = (f"--yes-destructive={each.removeprefix('pod/')}" for each in pods)
+    done = call("--fix", "--yes", "--restart", *confirmed, f"--journal={tmp_path}/journal")
+    after = kubernetes.kubectl("get", "pods", "-n", "single", "-o", "name").split()
+    kubernetes.kubectl("delete", "deployments", "-n", "single", "--all", "--cascade=foreground")
+
+    assert done.status == 0, done.out + done.err
+    assert after == pods
+    assert done.err.count(": restart ...") <= 1, f"an ignored finding causes no restart: {done.err}"
+    assert streams
+    assert all((tmp_path / name / each).is_dir() for name in NODES for each in streams)
+
+
+@pytest.mark.thorough
+def test_a_certificate_need_not_name_the_forwarded_address(kubernetes: Kubernetes, tmp_path: Path) -> None:
+    """Its issuer is still verified."""
+    lab = asyncio.run(Lab.create(tmp_path / "lab", nodes=1, tls=True))
+    asyncio.run(lab.stop())
+    certificates.write_certificate(lab.root, "node1", ("symphony.example.com",))
+    pods, node = Pods(kubernetes), lab.nodes[0].directory
+    pods.start(node, ["nats-server", "-c", f"{node}/nats.config"])
+    try:
+        kubernetes.kubectl("wait", "--for=condition=Ready", "pod/node1")
+        access = ("--kubernetes=default", f"--creds={lab.system_credentials}")
+        trusting = (*access, f"--tlsca={lab.authority}")
+        wait(lambda: run(kubernetes, *trusting).report["summary"]["coverage"]["nats"] == ["node1"], "a login")
+        assert "the certificate is not trusted" in run(kubernetes, *access).out
+    finally:
+        pods.remove(node)
 
 
 def test_the_missing_permission_is_named(kubernetes: Kubernetes) -> None:

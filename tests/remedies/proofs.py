@@ -132,6 +132,7 @@ SAME: Mapping[str, str] = {
 """Remedies with the very commands of another rule's, by the same function and for the same fault."""
 
 ELSEWHERE: Mapping[str, str] = {
+    "K8008 _deadlocks": "tests/integration/test_kubernetes.py",
     "AC011 _restore": "tests/integration/test_mirrors.py",
     "JS006 form_again": "tests/integration/test_first_start.py",
     "JS008 restart": "tests/integration/test_mirrors.py",

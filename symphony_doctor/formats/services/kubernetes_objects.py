@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from typing import TypeVar
 
@@ -12,7 +12,10 @@ from msgspec import Struct, field
 
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.kubernetes import (
+    DATA_VOLUMES,
+    STOPPED,
     ContainerExit,
+    IngressRoute,
     Pod,
     PodMount,
     PodService,
@@ -24,6 +27,11 @@ from symphony_doctor.model.kubernetes import (
 T = TypeVar("T")
 
 _AFFINITY = re.compile(r"affinity|stick[yi]|persistence|hash-by")
+_REFERENCE = re.compile(r"\$\$|\$\(([^()$]+)\)")
+_URL_PATH = re.compile(r"(?:localhost|127\.0\.0\.1)(?::\d+)?(/[\w/?=&.-]*)")
+_LONGEST_VALUE = 128 * 1024
+"""Characters of an environment variable that Linux accepts."""
+_HELPER = {"app.kubernetes.io/managed-by": "symphony-doctor"}
 _STARTING = frozenset({"ContainerCreating", "PodInitializing"})
 
 
@@ -65,8 +73,25 @@ class _FieldReference(_Object, frozen=True):
     field_path: str = ""
 
 
+class _ObjectReference(_Object, frozen=True):
+    name: str = ""
+    key: str = ""
+
+
 class _ValueSource(_Object, frozen=True):
     field_ref: _FieldReference | None = None
+    config_map_key_ref: _ObjectReference | None = None
+    secret_key_ref: _ObjectReference | None = None
+
+
+class _VariablesSource(_Object, frozen=True):
+    prefix: str = ""
+    config_map_ref: _ObjectReference | None = None
+    secret_ref: _ObjectReference | None = None
+
+
+ReadValues = Callable[[str, str], Mapping[str, str]]
+"""Returns the values of a ``configMap`` or a ``secret`` by its kind and name; none if it cannot be read."""
 
 
 class Variable(_Object, frozen=True):
@@ -83,23 +108,30 @@ class VolumeMount(_Object, frozen=True):
     name: str
     mount_path: str
     sub_path: str = ""
+    sub_path_expr: str = ""
 
 
 class _HttpGet(_Object, frozen=True):
     path: str = "/"
 
 
-class LivenessProbe(_Object, frozen=True):
-    """How the kubelet decides to kill a container."""
+class _Exec(_Object, frozen=True):
+    command: tuple[str, ...] = ()
+
+
+class ProbeSpec(_Object, frozen=True):
+    """A liveness, readiness or startup probe."""
 
     http_get: _HttpGet | None = None
+    exec: _Exec = field(default_factory=_Exec)
     period_seconds: int = 10
     failure_threshold: int = 3
 
     @property
     def probe(self) -> Probe:
         """Return it as checks read it."""
-        path = self.http_get.path if self.http_get is not None else ""
+        url = _URL_PATH.search(" ".join(self.exec.command))
+        path = self.http_get.path if self.http_get is not None else url[1] if url else ""
         return Probe(path, self.period_seconds * self.failure_threshold, needs_quorum(path))
 
 
@@ -118,7 +150,11 @@ class ContainerSpec(_Object, frozen=True):
     env: tuple[Variable, ...] = ()
     ports: tuple[ContainerPort, ...] = ()
     volume_mounts: tuple[VolumeMount, ...] = ()
-    liveness_probe: LivenessProbe | None = None
+    env_from: tuple[_VariablesSource, ...] = ()
+    liveness_probe: ProbeSpec | None = None
+    readiness_probe: ProbeSpec | None = None
+    startup_probe: ProbeSpec | None = None
+    security_context: dict[str, object] = field(default_factory=dict)
     resources: _Resources = field(default_factory=_Resources)
 
 
@@ -131,6 +167,7 @@ class PodSpec(_Object, frozen=True):
     hostname: str = ""
     subdomain: str = ""
     host_network: bool = False
+    security_context: dict[str, object] = field(default_factory=dict)
 
 
 class _Waiting(_Object, frozen=True):
@@ -164,12 +201,25 @@ class ContainerStatus(_Object, frozen=True):
     last_state: _ContainerState = field(default_factory=_ContainerState)
 
 
+class _Condition(_Object, frozen=True):
+    reason: str = ""
+
+
 class PodStatus(_Object, frozen=True):
     """A pod as it is."""
 
     phase: str = ""
     pod_ip: str = field(default="", name="podIP")
     container_statuses: tuple[ContainerStatus, ...] = ()
+    init_container_statuses: tuple[ContainerStatus, ...] = ()
+    conditions: tuple[_Condition, ...] = ()
+
+    @property
+    def obstacle(self) -> str:
+        """Return why no container is started, as ``kubectl get pods`` names it."""
+        waiting = (each.state.waiting.reason for each in self.init_container_statuses if each.state.waiting)
+        unscheduled = next((each.reason for each in self.conditions if each.reason == "Unschedulable"), "")
+        return next((f"Init:{each}" for each in waiting if each not in _STARTING), unscheduled)
 
 
 class PodObject(_Object, frozen=True):
@@ -189,21 +239,64 @@ class PodObject(_Object, frozen=True):
         """Return the kind and the name of what makes it, empty for a pod that nothing makes again."""
         return next((f"{each.kind} {each.name}" for each in self.metadata.owner_references), "")
 
-    def environment_of(self, container: ContainerSpec) -> dict[str, str]:
-        """Return the environment variables of a container, without those from ConfigMaps and Secrets."""
+    @property
+    def is_helper(self) -> bool:
+        """Tell whether it only gives access to the files of a stopped pod."""
+        return _has(self.metadata.labels, _HELPER)
+
+    def environment_of(self, container: ContainerSpec, read: ReadValues = lambda _kind, _name: {}) -> dict[str, str]:
+        """Return the environment variables of a container whose values are known."""
         fields = {
             "metadata.name": self.metadata.name,
             "metadata.namespace": self.metadata.namespace,
             "spec.nodeName": self.spec.node_name,
             "status.podIP": self.status.pod_ip,
+            **{f"metadata.labels['{name}']": value for name, value in self.metadata.labels.items()},
         }
-        found = {}
+        found = {} if self.spec.host_network else {"HOSTNAME": self.spec.hostname or self.metadata.name}
+        for whole in container.env_from:
+            for kind, named in (("configMap", whole.config_map_ref), ("secret", whole.secret_ref)):
+                found |= {whole.prefix + key: text for key, text in read(kind, named.name).items()} if named else {}
         for each in container.env:
-            source = each.value_from.field_ref if each.value_from is not None else None
-            value = fields.get(source.field_path) if source is not None else each.value
+            source = each.value_from
+            if source is None:
+                value = _expanded(each.value or "", found)
+            elif named := source.config_map_key_ref or source.secret_key_ref:
+                value = read("secret" if source.secret_key_ref else "configMap", named.name).get(named.key)
+            else:
+                value = fields.get(source.field_ref.field_path) if source.field_ref else None
+            found.pop(each.name, None)
             if value is not None:
                 found[each.name] = value
         return found
+
+    def files_manifest(self, container: ContainerSpec) -> str:
+        """Return JSON of an idle pod with the machine, user and data volumes of a container; empty without any."""
+        volumes = {str(each.get("name")): each for each in self.spec.volumes if DATA_VOLUMES & each.keys()}
+        variables = self.environment_of(container)
+        mounts = []
+        for each in container.volume_mounts:
+            if each.name in volumes:
+                below = each.sub_path or _expanded(each.sub_path_expr, variables)
+                if below is None:
+                    return ""
+                mounts.append(_filled(name=each.name, mountPath=each.mount_path, subPath=below))
+        idle = _filled(
+            name="files",
+            image=container.image.removesuffix(STOPPED),
+            imagePullPolicy="IfNotPresent",
+            command=["sleep", "86400"],
+            volumeMounts=mounts,
+            securityContext=container.security_context,
+        )
+        spec = _filled(
+            nodeName=self.spec.node_name,
+            terminationGracePeriodSeconds=1,
+            securityContext=self.spec.security_context,
+            containers=[idle],
+            volumes=[each for name, each in volumes.items() if any(mount.get("name") == name for mount in mounts)],
+        )
+        return msgspec.json.encode({"metadata": {"labels": _HELPER}, "spec": spec}).decode() if mounts else ""
 
     def status_of(self, container: str) -> ContainerStatus:
         """Return the state of a container; the empty one before it was made."""
@@ -218,6 +311,8 @@ class PodObject(_Object, frozen=True):
         ended = status.state.terminated or status.last_state.terminated
         waiting = status.state.waiting.reason if status.state.waiting is not None else ""
         limit = container.resources.limits.get("memory", "")
+        probes = (each.probe for each in (container.readiness_probe, container.startup_probe) if each is not None)
+        obstacle = self.status.obstacle if status.state.running is None else ""
         return Pod(
             namespace=self.metadata.namespace,
             name=self.metadata.name,
@@ -225,7 +320,7 @@ class PodObject(_Object, frozen=True):
             workload=self.workload,
             machine=self.spec.node_name,
             restarts=status.restart_count,
-            waiting="" if waiting in _STARTING else waiting,
+            waiting=obstacle or ("" if waiting in _STARTING else waiting),
             last_exit=ended.described if ended is not None else None,
             memory_limit=str(limit),
             mounts=tuple(
@@ -238,7 +333,23 @@ class PodObject(_Object, frozen=True):
                 for each in container.volume_mounts
             ),
             liveness=container.liveness_probe.probe if container.liveness_probe is not None else None,
+            ready_probe=next((each for each in probes if each.needs_quorum), None),
+            image=container.image.removesuffix(STOPPED),
+            is_stopped=container.image.endswith(STOPPED),
+            files_manifest=self.files_manifest(container),
         )
+
+
+def _filled(**fields: object) -> dict[str, object]:
+    return {name: value for name, value in fields.items() if value}
+
+
+def _expanded(text: str, variables: Mapping[str, str]) -> str | None:
+    """Replace each ``$(NAME)`` as the kubelet does; return ``None`` if a variable is unknown."""
+    names = [name for name in _REFERENCE.findall(text) if name]
+    if any(name not in variables for name in names) or sum(len(variables[name]) for name in names) > _LONGEST_VALUE:
+        return None
+    return _REFERENCE.sub(lambda found: variables[found[1]] if found[1] else "$", text)
 
 
 def _object_name(volume: Mapping[str, object]) -> str:
@@ -278,6 +389,7 @@ class BudgetObject(_Object, frozen=True):
 
 class _ServicePort(_Object, frozen=True):
     port: int
+    name: str = ""
     target_port: int | str = 0
 
 
@@ -285,6 +397,7 @@ class _ServiceSpec(_Object, frozen=True):
     cluster_ip: str = field(default="", name="clusterIP")
     selector: dict[str, str] = field(default_factory=dict)
     session_affinity: str = "None"
+    publish_not_ready_addresses: bool = False
     ports: tuple[_ServicePort, ...] = ()
 
 
@@ -298,12 +411,19 @@ class ServiceObject(_Object, frozen=True):
         """Tell whether it leads to a pod with these labels; one without a selector leads to none by itself."""
         return bool(self.spec.selector) and _has(labels, self.spec.selector)
 
+    def targets(self, pod: PodObject) -> dict[str, int]:
+        """Return the ports of a pod, by the number and by the name of the Service's port."""
+        named = {port.name: port.container_port for each in pod.spec.containers for port in each.ports if port.name}
+        found: dict[str, int] = {}
+        for each in self.spec.ports:
+            target = each.target_port or each.port
+            if (port := target if isinstance(target, int) else named.get(target)) is not None:
+                found |= dict.fromkeys(filter(None, (str(each.port), each.name)), port)
+        return found
+
     def described(self, pod: PodObject) -> PodService:
         """Return it as checks read it, with the ports that it leads to on a pod."""
-        named = {port.name: port.container_port for each in pod.spec.containers for port in each.ports if port.name}
-        targets = (each.target_port or each.port for each in self.spec.ports)
-        ports = (each if isinstance(each, int) else named.get(each) for each in targets)
-        known = tuple(each for each in ports if each is not None)
+        known = tuple(dict.fromkeys(self.targets(pod).values()))
         has_affinity = self.spec.session_affinity != "None" or self.metadata.has_affinity
         return PodService(self.metadata.name, known, has_affinity)
 
@@ -313,8 +433,14 @@ class ServiceObject(_Object, frozen=True):
         return self.spec.cluster_ip == "None"
 
 
+class _BackendPort(_Object, frozen=True):
+    name: str = ""
+    number: int = 0
+
+
 class _BackendService(_Object, frozen=True):
     name: str = ""
+    port: _BackendPort = field(default_factory=_BackendPort)
 
 
 class _Backend(_Object, frozen=True):
@@ -347,8 +473,58 @@ class IngressObject(_Object, frozen=True):
     @property
     def services(self) -> frozenset[str]:
         """Return the names of the Services that it leads to."""
+        return frozenset(each.name for each in self._backends)
+
+    @property
+    def _backends(self) -> tuple[_BackendService, ...]:
         paths = (path.backend for rule in self.spec.rules for path in rule.http.paths)
-        return frozenset(each.service.name for each in (self.spec.default_backend, *paths))
+        return tuple(dict.fromkeys(each.service for each in (self.spec.default_backend, *paths)))
+
+    def routes(self, service: ServiceObject, pod: PodObject) -> Iterator[IngressRoute]:
+        """Yield its rules that forward to a Service of a pod."""
+        options = {key.rpartition("/")[2]: value.lower() for key, value in self.metadata.annotations.items()}
+        targets = service.targets(pod)
+        for each in self._backends:
+            port = each.port.name or str(each.port.number)
+            # with this name, the controller of AWS takes the target from an annotation
+            if each.name == service.metadata.name and port != "use-annotation":
+                yield IngressRoute(
+                    self.metadata.name,
+                    each.name,
+                    port,
+                    # ingress-nginx also accepts the number of the target port
+                    targets.get(port, each.port.number if each.port.number in targets.values() else None),
+                    uses_tls=options.get("backend-protocol") == "https",
+                    is_passthrough=options.get("ssl-passthrough") == "true",
+                )
+
+
+class MachineObject(_Object, frozen=True):
+    """A node of Kubernetes."""
+
+    metadata: Metadata = field(default_factory=Metadata)
+
+    @property
+    def zone(self) -> str:
+        """Return its availability zone; empty if it has none."""
+        return self.metadata.labels.get("topology.kubernetes.io/zone", "")
+
+
+class _StatefulSetSpec(_Object, frozen=True):
+    replicas: int = 1
+    pod_management_policy: str = "OrderedReady"
+
+
+class StatefulSetObject(_Object, frozen=True):
+    """A StatefulSet."""
+
+    metadata: Metadata = field(default_factory=Metadata)
+    spec: _StatefulSetSpec = field(default_factory=_StatefulSetSpec)
+
+    @property
+    def starts_in_order(self) -> bool:
+        """Tell whether it has several pods, and creates each only when those before it are ready."""
+        return self.spec.replicas > 1 and self.spec.pod_management_policy == "OrderedReady"
 
 
 class ConfigObject(_Object, frozen=True):
@@ -371,6 +547,20 @@ def parse_list(data: bytes, kind: type[T]) -> tuple[T, ...]:
         return msgspec.convert(msgspec.json.decode(data)["items"], type=tuple[kind, ...])  # type: ignore[valid-type]
     except (*NOT_JSON, KeyError, TypeError) as error:
         raise ValueError(f"expected a list of {kind.__name__}: {error}") from None
+
+
+class _Kind(_Object, frozen=True):
+    kind: str
+
+
+class _List(_Object, frozen=True):
+    items: tuple[msgspec.Raw, ...]
+
+
+def objects_of_kind(data: bytes, name: str, kind: type[T]) -> tuple[T, ...]:
+    """Return the objects of one kind from a list of several kinds. Raises ``ValueError``."""
+    items = map(bytes, parse_object(data, _List).items)
+    return tuple(parse_object(each, kind) for each in items if parse_object(each, _Kind).kind == name)
 
 
 def _has(labels: dict[str, str], wanted: dict[str, str]) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.remedies.actions._words import missing_parameters
 
@@ -14,6 +15,8 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     lacking = missing_parameters(parameters, "primary")
     if lacking:
         return Refusal(lacking)
+    if any(map(is_in_container, cluster.nodes)):
+        return Refusal("the doctor cannot join nodes in containers. Run the commands of the finding")
     primary = parameters["primary"]
     others = tuple(node.name for node in cluster.nodes if node.name != primary)
     if not others or cluster.node(primary) is None:

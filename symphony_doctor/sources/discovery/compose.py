@@ -61,11 +61,11 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
     described = _described(files, project, docker, search)
     places = _Places(search, files, described, described.name or "", docker)
     nodes = [
-        replace(found, node=replace(found.node, service=_control(files, project, service.name)))
+        _as_running(found, docker, _control(files, project, service.name))
         for service in described.services
         for found in _of_service(places, service)
     ]
-    complete = [found for found in nodes if _is_file(found.node.nats_config)]
+    complete = [found for found in nodes if _is_file(found.node.nats_config) or _has_container(found.node)]
     if complete and len(complete) < len(nodes):
         # a service that others extend, most often
         search.told += [f"skipped, because it has no nats.config: {each.why}" for each in nodes if each not in complete]
@@ -79,6 +79,16 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
             node = replace(node, container=replace(node.container, labelled_in=files.paths[0]))
         search.found.append(FoundNode(node, found.why))
     return search
+
+
+def _as_running(found: FoundNode, docker: Docker, control: str) -> FoundNode:
+    """Return a node as the daemon runs it: the Compose file may have changed since the start."""
+    container = docker.as_running(found.node.container or Container())
+    return FoundNode(replace(found.node, container=container, service=control), found.why + _ports(container))
+
+
+def _has_container(node: NodeDirectory) -> bool:
+    return node.container is not None and bool(node.container.output_of)
 
 
 def _labelled(project: compose_file.Project, nodes: Iterable[FoundNode]) -> bool:
@@ -285,14 +295,14 @@ def _of_service(places: _Places, service: compose_file.Service) -> Iterator[Foun
     if node is not None:
         yield FoundNode(
             node,
-            f"{node.nats_config.name} mounted by service {service.name} in {places.files.paths[0]}{_ports(service)}",
+            f"{node.nats_config.name} mounted by service {service.name} in {places.files.paths[0]}",
         )
         return
     for directory, said in _candidates(places, service, container):
         if places.search.is_node(directory):
             yield FoundNode(
                 NodeDirectory(directory, service.name, container),
-                f"{said} mounted by service {service.name} in {places.files.paths[0]}{_ports(service)}",
+                f"{said} mounted by service {service.name} in {places.files.paths[0]}",
             )
             return
     if looks_like:
@@ -371,8 +381,13 @@ def _candidates(places: _Places, service: compose_file.Service, container: Conta
     yield from ((each / name, f"{each.name}/{name}") for each in sources for name in _INSIDE)
 
 
-def _ports(service: compose_file.Service) -> str:
-    if service.host_network:
+def _ports(container: Container) -> str:
+    if not container.own_network:
         return ""
-    shown = ", ".join(f"{inside} as {outside}" for inside, _, outside in service.ports)
-    return f"; ports {shown}" if shown else "; no published port, so its server is unreachable from here"
+    if shown := ", ".join(dict.fromkeys(f"{inside} as {outside}" for inside, _, outside in container.ports)):
+        return f"; ports {shown}"
+    return (
+        f"; address {container.address}"
+        if container.address
+        else "; no published port, so its server is unreachable from here"
+    )

@@ -38,6 +38,8 @@ class Container(Struct, frozen=True):
     project: str = ""
     service: str = ""
     labelled_in: Path | None = None
+    output_of: str = ""
+    """the container of a Compose service, whose output is the log"""
 
     def outside(self, written: str, directory: Path) -> Path | Missing | None:
         """Find what a path in a node's configuration leads to; relative ones count from the node's ``directory``.

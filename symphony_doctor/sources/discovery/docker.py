@@ -56,6 +56,7 @@ class _Settings(Struct, rename="pascal"):
 class _HostSettings(Struct, rename="pascal"):
     network_mode: str = ""
     memory: int = 0
+    tmpfs: dict[str, str] | None = None
 
 
 class _State(Struct, rename="pascal"):
@@ -111,6 +112,11 @@ class _Inspected(Struct, rename="pascal"):
             liveness=None,
             budgets=_NO_POD,
             services=_NO_POD,
+            ingress_routes=_NO_POD,
+            zone=_NO_POD,
+            image=self.image.removeprefix("sha256:")[:12],
+            user=self.config.user,
+            is_stopped=state.status not in {"running", "paused"},
         )
 
     @property
@@ -195,6 +201,13 @@ class Docker(Struct, frozen=True):
         where = f"container {name}"
         return Missing.of(Reason.NO_CONNECTION, where, found) if isinstance(found, str) else Seen(found.pod, where)
 
+    def memory_mounts(self, name: str) -> tuple[str, ...] | None:
+        """Return the paths at which a container mounts a tmpfs; ``None`` if the container is unknown."""
+        found = self._inspected(name)
+        if isinstance(found, str):
+            return None
+        return (*(found.host_config.tmpfs or ()), *(each.destination for each in found.mounts if each.type == "tmpfs"))
+
     def volumes(self, name: str) -> DockerVolumes:
         """Return how files of a container are changed; nothing is known of one that does not exist."""
         found = self._inspected(name)
@@ -217,8 +230,8 @@ class Docker(Struct, frozen=True):
         found = self._ask("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
         return isinstance(found, bytes) and found.startswith(b"unix://")
 
-    def pod_of_service(self, project: str, service: str) -> Evidence[Pod]:
-        """Return how the container of a Compose service runs; its volumes were found by its Compose file."""
+    def name_of_service(self, project: str, service: str) -> str | Missing:
+        """Return the name of the container of a Compose service."""
         labels = (f"com.docker.compose.project={project}", f"com.docker.compose.service={service}")
         filters = [part for label in labels for part in ("--filter", f"label={label}")]
         found = self._ask("ps", "--all", *filters, "--format", "{{.Names}}")
@@ -227,9 +240,35 @@ class Docker(Struct, frozen=True):
         names = found.decode("utf-8", "replace").split()
         if not names:
             return Missing.of(Reason.LACKS, detail="container", name=f"service {service}")
-        pod = self.pod(names[0])
+        # `docker compose run` makes further containers of the service
+        return min(names, key=lambda name: (f"{service}-run-" in name, name))
+
+    def pod_of_service(self, project: str, service: str) -> Evidence[Pod]:
+        """Return how the container of a Compose service runs; its volumes were found by its Compose file."""
+        name = self.name_of_service(project, service)
+        pod = self.pod(name) if isinstance(name, str) else name
         volumes = (PodMount("/", "volume", "", is_persistent=True),)
         return replace(pod, value=replace(pod.value, mounts=volumes)) if isinstance(pod, Seen) else pod
+
+    def as_running(self, described: Container) -> Container:
+        """Return a Compose service with the names, ports, network and variables that its container really has."""
+        name = self.name_of_service(described.project, described.service)
+        found = self._inspected(name) if isinstance(name, str) else ""
+        if isinstance(found, str):
+            return described
+        if found.state.status != "running":
+            return replace(described, output_of=found.pod.name)
+        real = found.container
+        return replace(
+            described,
+            names=described.names | real.names,
+            ports=real.ports,
+            own_network=real.own_network,
+            environment=real.environment,
+            # a last resort: the network of a rootless daemon is not reachable
+            address=real.address if real.address and not real.ports and self.is_local else "",
+            output_of=found.pod.name,
+        )
 
     def _inspected(self, name: str) -> _Inspected | str:
         found = self._ask("container", "inspect", "--", name)

@@ -1,6 +1,6 @@
 """``--kubernetes [NAMESPACE]``: the pods that Symphony runs in, found with the user's kubectl and its permissions.
 
-Pods are chosen by image, names, labels and mounted files. A short script in each tells where its configuration is.
+Pods are chosen by image, names, labels, ports and mounted files. A short script in each finds its configuration.
 """
 
 from __future__ import annotations
@@ -9,8 +9,9 @@ import base64
 import os
 import re
 import shutil
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache, partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -27,16 +28,21 @@ from symphony_doctor.formats.services.kubernetes_objects import (
 )
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.sources.discovery.container import Container
-from symphony_doctor.sources.discovery.docker import ITS_OWN_PATHS, with_running_containers
+from symphony_doctor.sources.discovery.docker import ITS_OWN_PATHS, docker_of, with_running_containers
 from symphony_doctor.sources.discovery.program import ask
 from symphony_doctor.sources.discovery.search import FILES, FoundNode, Search, directories_in
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line, missing_permission, pod_host
 
 T = TypeVar("T")
+_ReadValues = Callable[[str, str, str], Mapping[str, str]]
+"""Returns the values of an object by its namespace, kind and name."""
 
 _SYMPHONY: Final = re.compile(r"symphony(?!-doctor)", re.IGNORECASE)
 _USUAL: Final = ("/opt/symphony", "/etc/symphony", "/var/lib/symphony")
+_PORTS: Final = frozenset({4222, 8080})
+"""The default ports for NATS clients and for the UI."""
+
 _MOST_PODS: Final = 64
 """Pods that are looked into."""
 
@@ -95,17 +101,31 @@ def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
     """Find the nodes in a namespace; without a name in that of the current context, else in all namespaces."""
     search = Search(Path("/"))
     pods = _pods(search, namespace, kubectl)
-    candidates = [(pod, container) for pod in pods for container in pod.spec.containers if _may_be(pod, container)]
+    candidates = [
+        (pod, container)
+        for pod in pods
+        for container in sorted(pod.spec.containers, key=_rank)
+        if _may_be(pod, container)
+    ]
     for pod, _ in candidates[_MOST_PODS:]:
         search.note(f"pod {pod.metadata.name} was not searched: more than {_MOST_PODS} pods look like Symphony")
     with ThreadPoolExecutor(8) as threads:
         places = list(threads.map(lambda each: _places(search, kubectl, *each), candidates[:_MOST_PODS]))
     # a pod that does not run has its files where the others of its workload have them
-    known = {pod.workload: found for (pod, _), found in zip(candidates, places, strict=False) if found and pod.workload}
+    known = {
+        (pod.workload, container.name): found
+        for (pod, container), found in zip(candidates, places, strict=False)
+        if found and pod.workload
+    }
+    read = cache(partial(_values, kubectl))
+    taken: set[tuple[str, str]] = set()
     for (pod, container), own in zip(candidates, places, strict=False):
-        found = own or known.get(pod.workload) or _mounted_places(pod, container, kubectl)
-        if found is not None:
-            search.found.append(FoundNode(_node(pod, container, *found), f"pod of {pod.workload or 'nothing else'}"))
+        found = own or known.get((pod.workload, container.name)) or _mounted_places(pod, container, kubectl)
+        # a sidecar that reloads the server mounts the same files
+        if found is not None and pod.key not in taken:
+            taken.add(pod.key)
+            why = f"pod of {pod.workload}" if pod.workload else "pod without a workload"
+            search.found.append(FoundNode(_node(pod, container, *found, read), why))
     namespaces = sorted({each.node.host.url.split("/")[2] for each in search.found if each.node.host is not None})
     if len(namespaces) > 1:
         search.found.clear()
@@ -115,7 +135,13 @@ def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
 
 def with_containers(nodes: Iterable[NodeDirectory], environment: Mapping[str, str]) -> tuple[NodeDirectory, ...]:
     """Return the nodes, those in containers with the present addresses of these: a restart can change them."""
-    every = tuple(nodes)
+    docker = docker_of(environment)
+    every = tuple(
+        replace(each, container=docker.as_running(each.container))
+        if each.container and each.container.output_of
+        else each
+        for each in nodes
+    )
     if not any(isinstance(each.host, ContainerHost) for each in every):
         return every
     unknown = (replace(each, container=None) if isinstance(each.host, ContainerHost) else each for each in every)
@@ -127,15 +153,19 @@ def with_pods(nodes: Iterable[NodeDirectory], kubectl: Kubectl) -> tuple[NodeDir
 
     Where it cannot tell, reading the files fails too, and says why.
     """
-    found = []
-    for node in nodes:
-        is_pod = node.container is None and isinstance(node.host, ContainerHost) and node.host.is_pod
-        pod = pod_of(node.host, kubectl) if is_pod and isinstance(node.host, ContainerHost) else None
-        if pod is not None and isinstance(node.host, ContainerHost):
-            found.append(replace(node, container=_container(pod, container_of(pod, node.host.container))))
-        else:
-            found.append(node)
-    return tuple(found)
+    read = cache(partial(_values, kubectl))
+
+    def described(node: NodeDirectory) -> NodeDirectory:
+        host = node.host
+        if node.container is not None or not isinstance(host, ContainerHost) or not host.is_pod:
+            return node
+        pod = pod_of(host, kubectl)
+        return (
+            node if pod is None else replace(node, container=_container(pod, container_of(pod, host.container), read))
+        )
+
+    with ThreadPoolExecutor(8) as threads:
+        return tuple(threads.map(described, nodes))
 
 
 def pod_of(host: ContainerHost, kubectl: Kubectl) -> PodObject | None:
@@ -153,17 +183,27 @@ def mounted_contents(pod: PodObject, container: ContainerSpec, kubectl: Kubectl)
     """Yield path and content of each file that a container gets from the API server."""
     for mount in container.volume_mounts:
         volume = next((each for each in pod.spec.volumes if each.get("name") == mount.name), {})
-        for kind, name_key in (("configMap", "name"), ("secret", "secretName")):
-            source = volume.get(kind)
-            if not isinstance(source, dict):
-                continue
-            found = kubectl.get_one(kind, str(source.get(name_key)), ConfigObject, pod.metadata.namespace)
-            if isinstance(found, ConfigObject):
-                yield from _files(mount, source.get("items"), _contents(found, is_secret=kind == "secret"))
+        projected = volume.get("projected")
+        for part in projected.get("sources") or () if isinstance(projected, dict) else (volume,):
+            for kind in ("configMap", "secret"):
+                source = part.get(kind)
+                if isinstance(source, dict):
+                    name = str(source.get("secretName") or source.get("name"))
+                    yield from _files(
+                        mount, source.get("items"), _contents(kubectl, pod.metadata.namespace, kind, name)
+                    )
 
 
-def _contents(found: ConfigObject, *, is_secret: bool) -> dict[str, bytes]:
-    if is_secret:
+def _values(kubectl: Kubectl, namespace: str, kind: str, name: str) -> dict[str, str]:
+    return {key: value.decode("utf-8", "replace") for key, value in _contents(kubectl, namespace, kind, name).items()}
+
+
+def _contents(kubectl: Kubectl, namespace: str, kind: str, name: str) -> dict[str, bytes]:
+    """Return the data of a ConfigMap or a Secret; nothing if it cannot be read."""
+    found = kubectl.get_one(kind, name, ConfigObject, namespace)
+    if isinstance(found, Missing):
+        return {}
+    if kind == "secret":
         return {name: base64.b64decode(value) for name, value in found.data.items()}
     return {name: value.encode() for name, value in found.data.items()}
 
@@ -194,12 +234,22 @@ def _pods(search: Search, namespace: str, kubectl: Kubectl) -> tuple[PodObject, 
 
 
 def _may_be(pod: PodObject, container: ContainerSpec) -> bool:
-    """Tell whether a container may run Symphony: by its image, names and labels, or by files that it names."""
+    """Tell whether a container may run Symphony: by its image, names, labels and ports, or by files that it names."""
     if pod.status.phase in {"Succeeded", "Failed"} and not pod.workload.startswith("StatefulSet"):
         return False
+    if pod.is_helper:
+        return False
+    if {each.container_port for each in container.ports} >= _PORTS:
+        return True
     names = (container.image, container.name, pod.metadata.name, *pod.metadata.labels.values())
     words = (*container.command, *container.args, *(each.mount_path for each in container.volume_mounts))
     return any(map(_SYMPHONY.search, names)) or any(name in word for word in words for name in FILES)
+
+
+def _rank(container: ContainerSpec) -> tuple[bool, bool]:
+    """Sort the container of the server before sidecars."""
+    has_port = any(each.container_port in _PORTS for each in container.ports)
+    return not has_port, not _SYMPHONY.search(f"{container.name} {container.image}")
 
 
 def _places(search: Search, kubectl: Kubectl, pod: PodObject, container: ContainerSpec) -> tuple[str, str] | None:
@@ -221,10 +271,9 @@ def _places(search: Search, kubectl: Kubectl, pod: PodObject, container: Contain
 
 
 def _mounted_places(pod: PodObject, container: ContainerSpec, kubectl: Kubectl) -> tuple[str, str] | None:
-    """Return the same of a container that does not run, by the files that it has from the API server."""
-    if pod.status_of(container.name).state.running is not None:
-        return None
+    """Return the same without a shell in the container: by its mounted files, else by its command."""
     paths = [Path(path) for path, _ in mounted_contents(pod, container, kubectl)]
+    paths += (Path(word) for each in (*container.command, *container.args) for word in each.split() if word[0] == "/")
     nats, symphony = (next((str(each.parent) for each in paths if each.name == name), "") for name in FILES[::-1])
     return (nats or symphony, symphony or nats) if nats or symphony else None
 
@@ -239,20 +288,20 @@ def _candidates(container: ContainerSpec) -> Iterator[str]:
     yield from _USUAL
 
 
-def _node(pod: PodObject, container: ContainerSpec, nats: str, symphony: str) -> NodeDirectory:
+def _node(pod: PodObject, container: ContainerSpec, nats: str, symphony: str, read: _ReadValues) -> NodeDirectory:
     namespace, name = pod.key
     host = pod_host(namespace, name, "" if len(pod.spec.containers) == 1 else container.name)
     return NodeDirectory(
         Path(nats),
         name,
-        _container(pod, container),
+        _container(pod, container, read),
         host,
         service=host.service,
         mounted_symphony=Path(symphony) / "symphony.config" if symphony != nats else None,
     )
 
 
-def _container(pod: PodObject, container: ContainerSpec) -> Container:
+def _container(pod: PodObject, container: ContainerSpec, read: _ReadValues) -> Container:
     namespace, name = pod.key
     address = pod.status.pod_ip
     # of a StatefulSet's pod with a headless Service
@@ -261,5 +310,5 @@ def _container(pod: PodObject, container: ContainerSpec) -> Container:
     return Container(
         names=frozenset(filter(None, (name, address, *names))),
         mounts=ITS_OWN_PATHS,
-        environment=pod.environment_of(container),
+        environment=pod.environment_of(container, partial(read, namespace)),
     )

@@ -23,10 +23,10 @@ from symphony_doctor.sources.remote.script import LogEnd, Status
 _LINES: Final = "--tail=50000"
 
 
-class _Outputs(Struct, frozen=True):
+class Outputs(Struct, frozen=True):
     """Outputs of containers in the place of files."""
 
-    contents: Mapping[Path, bytes]
+    contents: dict[Path, bytes]
 
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
         """Do nothing: all of them are in memory."""
@@ -40,14 +40,23 @@ class _Outputs(Struct, frozen=True):
 
 
 async def collect_output(
-    host: ContainerHost, mask: Mask, deadline: Deadline, environment: Mapping[str, str]
+    host: ContainerHost,
+    mask: Mask,
+    deadline: Deadline,
+    environment: Mapping[str, str],
+    outputs: Outputs,
+    *,
+    is_first: bool = False,
 ) -> Evidence[tuple[Log, ...]]:
-    """Read the log of a container, and of the one before it that ended in the same pod."""
+    """Read the log of a container, and of the one before it in the same pod unless it ``is_first``.
+
+    The text is added to ``outputs``.
+    """
     named = (f"--container={host.container}",) if host.container else ()
     options = ("--namespace", host.namespace, *named) if host.is_pod else ()
     asked = (host.program, "logs", _LINES, *options, host.host)
     # a container of Docker keeps its log when it starts again
-    commands = (asked, (*asked, "--previous")) if host.is_pod else (asked,)
+    commands = (asked, (*asked, "--previous")) if host.is_pod and not is_first else (asked,)
     title = f"{host.program} logs"
     try:
         answers = await asyncio.gather(
@@ -65,7 +74,8 @@ async def collect_output(
         if isinstance(first, str):
             return Missing.of(Reason.NO_CONNECTION, host.url, first)
         return container_failure(host, host.url, first.errors, first.status)
-    reading = partial(read, tuple(contents), mask, deadline, mixed=False, utc=True, files=_Outputs(contents))
+    outputs.contents.update(contents)
+    reading = partial(read, tuple(contents), mask, deadline, mixed=False, utc=True, files=outputs)
     try:
         return await run_in_thread(reading, deadline)
     except TimeoutError:

@@ -10,11 +10,12 @@ from msgspec.structs import replace
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import GivenLog, NodeFiles
-from symphony_doctor.sources.remote.container_host import ContainerHost
+from symphony_doctor.sources.remote.container_host import ContainerHost, docker_host
 from symphony_doctor.sources.request import Request
 
 _NO_LOGS = Missing.of(Reason.NOT_GIVEN, detail="logs (--exclude logs)")
@@ -38,11 +39,11 @@ async def with_logs(
         asyncio.gather(*(log_files.collect_given(each, mask, deadline) for each in request.logs)),
     )
     since = request.logs_since
-    read = [replace(each, log=_recent(log, since)) for each, log in zip(files, own, strict=True)]
+    read = [replace(each, log=_recent(log, since)) for each, (log, _) in zip(files, own, strict=True)]
     if request.keep_log is not None:
-        for node, each in zip(nodes, read, strict=True):
+        for (_, source), each in zip(own, read, strict=True):
             for log in each.log.value if isinstance(each.log, Seen) else ():
-                request.keep_log(log, hosts.files(node))
+                request.keep_log(log, source)
     return read, [replace(each, logs=_recent(each.logs, since)) for each in given]
 
 
@@ -53,15 +54,18 @@ async def _own_log(
     hosts: NodeHosts,
     mask: Callable[[str], str],
     deadline: Deadline,
-) -> Evidence[tuple[Log, ...]]:
-    """Read the log that a node's nats.config names; without one in a container, that of the container."""
+) -> tuple[Evidence[tuple[Log, ...]], LogFiles]:
+    """Return the log that a node's nats.config names, else that of its container, and where its text is."""
     config = files.nats_config
     has_file = isinstance(config, Seen) and config.value.log_file is not None and config.value.log_file.value
-    if isinstance(node.host, ContainerHost) and not has_file:
-        from symphony_doctor.sources.logs.containers import collect_output  # noqa: PLC0415 - only of containers
+    host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
+    if isinstance(host, ContainerHost) and not has_file:
+        from symphony_doctor.sources.logs.containers import Outputs, collect_output  # noqa: PLC0415 - rarely needed
 
-        return await collect_output(node.host, mask, deadline, request.environment)
-    return await log_files.collect_own(node.directory, config, mask, deadline, hosts.files(node))
+        is_first = isinstance(files.pod, Seen) and files.pod.value.last_exit is None and not files.pod.value.restarts
+        outputs = Outputs({})
+        return await collect_output(host, mask, deadline, request.environment, outputs, is_first=is_first), outputs
+    return await log_files.collect_own(node.directory, config, mask, deadline, hosts.files(node)), hosts.files(node)
 
 
 def without_logs(files: list[NodeFiles], missing: Missing) -> tuple[list[NodeFiles], list[GivenLog]]:

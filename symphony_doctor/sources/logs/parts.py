@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.logs.lines import Clock, read_line
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, OpenLog
+from symphony_doctor.sources.files.file_system import LOCAL, LogFiles, OpenLog
 
 LIMIT: Final = 64 * 1024
 """Bytes of one log, where no time is given."""
@@ -23,7 +23,7 @@ SINCE_LIMIT: Final = 8 * 1024 * 1024
 """Bytes of one log, where all lines since a time are wanted."""
 
 
-def tail_of(path: Path, since: float | None = None, files: FileSystem = LOCAL) -> str | None:
+def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL) -> str | None:
     """Return the last whole lines of a log, unmasked; ``None`` where it is packed, gone, or no file.
 
     With ``since`` (Unix seconds) all lines from that time on, as far as ``SINCE_LIMIT`` allows.

@@ -153,7 +153,7 @@ async def _open(
     if credentials.inbox_prefix:
         options["inbox_prefix"] = credentials.inbox_prefix.encode()
     if greeting.tls_required:
-        options["tls"] = credentials.tls.context()
+        options["tls"] = credentials.tls.context(address)
         options["tls_handshake_first"] = greeting.tls_first
     if credentials.creds_file is not None:
         options |= sign_in(credentials.creds_file, credentials.claims)

@@ -33,15 +33,19 @@ class Tls(Struct, frozen=True):
     authority: Path | None = None
     certificate: Path | None = None
     key: Path | None = None
+    forwarded: frozenset[str] = frozenset()
+    """addresses of ``kubectl port-forward``: no certificate names them, and the API server identifies the pod"""
 
     def over(self, other: Tls) -> Tls:
         """Return this with what it lacks taken from another; a certificate comes with its own key."""
         mine = self if self.certificate is not None else other
         return Tls(self.authority or other.authority, mine.certificate, mine.key)
 
-    def context(self) -> ssl.SSLContext:
+    def context(self, address: str = "") -> ssl.SSLContext:
         """Return the context of a connection that verifies. Raises ``InputError`` naming the file."""
-        return _context(self, tuple(map(_written_at, (self.authority, self.certificate, self.key))))
+        versions = tuple(map(_written_at, (self.authority, self.certificate, self.key)))
+        files = Tls(self.authority, self.certificate, self.key)
+        return _context(files, versions, checks_name=address not in self.forwarded)
 
 
 def _written_at(path: Path | None) -> int:
@@ -52,12 +56,13 @@ def _written_at(path: Path | None) -> int:
 
 
 @lru_cache(maxsize=8)
-def _context(tls: Tls, _versions: tuple[int, ...]) -> ssl.SSLContext:
+def _context(tls: Tls, _versions: tuple[int, ...], *, checks_name: bool) -> ssl.SSLContext:
     """Return one context for all connections: reading the authorities of the system takes longer than an answer."""
     try:
         context = ssl.create_default_context(cafile=str(tls.authority) if tls.authority else None)
     except (OSError, ValueError):
         raise InputError(f"{tls.authority} contains no CA certificate in PEM format") from None
+    context.check_hostname = checks_name
     if tls.certificate is not None:
         try:
             context.load_cert_chain(tls.certificate, tls.key, password="")

@@ -115,6 +115,8 @@ class RemoteFiles:
         self.by_root = by_root
         self.facts = HostFacts()
         self.lost: Missing | None = None
+        self.without_shell: Missing | None = None
+        """why processes are unknown, if the files are read without a shell"""
         # the parts of a node are read side by side: one looks at what is known while the host is asked for more
         self._reading = asyncio.Lock()
         self._fetching = asyncio.Lock()

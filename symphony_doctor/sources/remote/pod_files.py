@@ -1,4 +1,4 @@
-"""Files of a pod: inside its container; while that does not run, those mounted from ConfigMaps and Secrets."""
+"""Files of a pod: inside its container; without a running shell there, those mounted from ConfigMaps and Secrets."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
-from symphony_doctor.model.evidence import Evidence, Missing, Seen
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.discovery.kubernetes import Kubectl, container_of, mounted_contents, pod_of
@@ -58,7 +58,11 @@ def mounted_files(host: ContainerHost, kubectl: Kubectl, missing: Missing) -> Mo
         return None
     status = pod.status_of(container_of(pod, host.container).name)
     # a container that ends at once may run for a moment, or still be said to
-    if status.state.running is not None and status.last_state.terminated is None:
+    if (
+        status.state.running is not None
+        and status.last_state.terminated is None
+        and missing.reason is not Reason.NO_SHELL
+    ):
         return None
     contents = dict(mounted_contents(pod, container_of(pod, host.container), kubectl))
     return MountedFiles(contents, missing) if contents else None

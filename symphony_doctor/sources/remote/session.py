@@ -180,7 +180,7 @@ class RemoteSession:
 
     async def processes(self, deadline: Deadline) -> bytes | None:
         """Return what the script reports of the host's server processes, while it answers questions or hangs."""
-        if self._transport is not None:
+        if self._transport is not None and not self._ends.said_all.is_set():
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._ends.reported.wait(), deadline.remaining)
         return self._ends.processes

@@ -1,4 +1,4 @@
-"""K8001 to K8007: pods, as the API server reports them."""
+"""K8001 to K8009: pods, as the API server reports them."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     ContainerExit,
+    IngressRoute,
     Missing,
     Pod,
     PodMount,
@@ -44,6 +45,8 @@ POD = Pod(
     liveness=probe("/api/v1/ping"),
     budgets=Seen(("symphony",), "poddisruptionbudgets"),
     services=Seen((PodService("web", (9222, 8080), has_affinity=True),), "services"),
+    ingress_routes=Seen((IngressRoute("web", "web", "ws", 9222),), "ingresses"),
+    zone=Seen("", "nodes"),
 )
 CODES = ("K8001", "K8002", "K8003", "K8004", "K8005", "K8006")
 
@@ -216,3 +219,34 @@ def test_k8007_near_miss_the_names_stay() -> None:
     """A Deployment whose server names are fixed, and a single instance."""
     assert silent("K8007", pods(each={"workload": "ReplicaSet symphony-5d8"}))
     assert silent("K8007", named_by_pod("ReplicaSet symphony-5d8", 1))
+
+
+def test_k8003_a_majority_in_one_zone() -> None:
+    cluster = pods(each={"zone": Seen("a", "nodes")}, zone=Seen("b", "nodes"))
+    assert only("K8003", cluster).title == "2 of 3 nodes run in zone a"
+    assert silent("K8003", pods(zone=Seen("b", "nodes")))
+
+
+def test_k8008_absent_and_k8009_absent() -> None:
+    """Healthy pods behind an Ingress, and nodes in no pods."""
+    assert all(silent(code, cluster) for code in ("K8008", "K8009") for cluster in (pods(), healthy()))
+
+
+def test_k8008_near_miss_nothing_waits_for_the_probe() -> None:
+    """Pods start in parallel and the routes do not use the Service; or the probe needs no quorum."""
+    ordered, parallel = (Seen(each, "StatefulSet") for each in (True, False))
+    ready = {"ready_probe": probe("/healthz"), "hidden_by": "unused"}
+    assert silent("K8008", pods(each={**ready, "starts_in_order": parallel}))
+    assert silent("K8008", pods(each={"starts_in_order": ordered}))
+    assert only("K8008", pods(each={**ready, "starts_in_order": ordered})).severity is Severity.WARNING
+
+
+def test_k8009_near_miss_the_protocol_fits() -> None:
+    """TLS is passed through to the client port, or started with the UI port."""
+
+    def behind(port: int, **options: bool) -> Cluster:
+        return pods(each={"ingress_routes": Seen((IngressRoute("web", "web", "x", port, **options),), "ingresses")})
+
+    assert silent("K8009", behind(4222, is_passthrough=True))
+    assert silent("K8009", behind(8080, uses_tls=True))
+    assert "WebSocket port without TLS" in only("K8009", behind(9222, uses_tls=True)).title
