@@ -29,6 +29,7 @@ from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.document_texts import Form, change_texts
 from symphony_doctor.formats.secrets.find import FINGERPRINT
+from symphony_doctor.model.kubernetes import VOLUME_KINDS
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.texts import Changes, with_fields
@@ -100,8 +101,8 @@ _SENTENCES: Final = frozenset(
 )
 """Fields that hold sentences; all others hold names."""
 
-_EXACT: Final = frozenset({"NatsConfig.fingerprints", "SymphonyConfig.fingerprints", "PodMount.kind"})
-"""Fields that contain no names, and that must be equal in several bundles."""
+_EXACT: Final = frozenset({"NatsConfig.fingerprints", "SymphonyConfig.fingerprints"})
+"""Fields that the doctor makes itself, and that must be equal in several bundles."""
 
 _SERVER_FIELDS: Final = frozenset(
     {
@@ -309,7 +310,7 @@ class Pseudonyms:
         return text
 
     def _field(self, text: str, field: str) -> str:
-        if field in _EXACT:
+        if field in _EXACT or (field == "PodMount.kind" and text in VOLUME_KINDS):
             return text
         return self.text(text) if field in _SENTENCES else self.name(text)
 

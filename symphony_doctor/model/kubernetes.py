@@ -15,7 +15,13 @@ STOPPED: Final = "@stopped"
 DATA_VOLUMES: Final = frozenset({"persistentVolumeClaim", "hostPath", "nfs", "volume", "bind"})
 """Kinds of volumes of Kubernetes and Docker that a second container can mount."""
 
+READABLE_VOLUMES: Final = DATA_VOLUMES | {"configMap", "secret", "projected"}
+"""Kinds of volumes that have the same files in a second pod."""
+
 _VOLATILE: Final = frozenset({"emptyDir", "ephemeral", "tmpfs"})
+VOLUME_KINDS: Final = READABLE_VOLUMES | _VOLATILE
+"""All kinds that checks and remedies distinguish."""
+
 _READY_FOR_TRAFFIC: Final = ("/ready", "/health")
 """Endpoints of Symphony that fail while the cluster has no quorum, although the process works."""
 
@@ -82,7 +88,7 @@ class IngressRoute(Struct, frozen=True):
     """A rule of an Ingress that forwards to a Service of a pod.
 
     ``service_port`` is as the rule names it. ``port`` is that of the pod, ``None`` if the Service lacks the port.
-    ``uses_tls`` tells that the controller starts TLS with the pod, ``is_passthrough`` that it forwards the client's.
+    With ``uses_tls``, the controller starts TLS with the pod. With ``is_passthrough``, it forwards the client's TLS.
     """
 
     ingress: str
