@@ -176,7 +176,8 @@ def token_words(token: Token) -> str:
 
 def by_server_name(cluster: Cluster) -> dict[str, Node]:
     """Return the nodes by the name that servers know them by."""
-    return {node.server_name.value: node for node in cluster.nodes if isinstance(node.server_name, Seen)}
+    named = {node.server_name.value: node for node in cluster.nodes if isinstance(node.server_name, Seen)}
+    return {node.peer_name: node for node in cluster.nodes} | named
 
 
 def account_words(cluster: Cluster, key: str) -> str:

@@ -29,6 +29,7 @@ from symphony_doctor.api import (
 )
 
 from ._commands import container_name, describe_container
+from ._starting import fatal_line
 from ._wording import listing, verb
 
 
@@ -73,6 +74,7 @@ def pod_restarting(
     """
     pods, gaps = known(cluster, lambda node: node.pod)
     yield from gaps
+    fatal_lines = {each.name: fatal_line(each) for each in cluster.nodes if each.name in pods}
     for node, seen in pods.items():
         pod, last = seen.value, seen.value.last_exit
         recent = last is not None and last.at is not None and cluster.observed_at - last.at <= recent_seconds
@@ -102,9 +104,11 @@ def pod_restarting(
         else:
             title = f"{what} {pod.name} restarted {pod.restarts} times"
             remedy = Remedy("Find out why the container ended", (_logs(pod), describe_container(pod)))
+        fatal = fatal_lines[node] if pod.waiting and not pod.is_stopped else None
         yield Finding(
             title=title,
-            detail="The node is missing from the cluster while its container restarts.",
+            detail="The node is missing from the cluster while its container restarts."
+            + (f" Its log ends with: {fatal.text}" if fatal is not None else ""),
             subject=Subject("node", node),
             nodes=(node,),
             evidence=(EvidenceEntry(node, seen.where, "a running container", found),),
@@ -388,7 +392,7 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     pods, gaps = known(cluster, lambda node: node.pod)
     yield from gaps
-    replaced = {node: seen for node, seen in pods.items() if not keeps_name(seen.value)}
+    replaced = {node: seen for node, seen in pods.items() if seen.value.workload and not keeps_name(seen.value)}
     names, gaps = known(cluster, lambda node: node.server_name)
     yield from (gap for gap in gaps if gap.node in replaced)
     found = {node: seen for node, seen in replaced.items() if node in names and names[node].value == seen.value.name}
@@ -402,7 +406,7 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", namespace),
         nodes=tuple(found),
         evidence=tuple(
-            EvidenceEntry(node, seen.where, "a pod of a StatefulSet", seen.value.workload or "a pod without an owner")
+            EvidenceEntry(node, seen.where, "a pod of a StatefulSet", seen.value.workload)
             for node, seen in found.items()
         ),
         remedies=(

@@ -9,7 +9,7 @@ import click
 GROUPS: Final = {
     "What to diagnose": (
         *("nodes", "local", "docker", "kubernetes", "servers", "bundles", "inventory", "profile", "no_inventory"),
-        *("load_balancers", "logs", "sudo"),
+        *("load_balancers", "logs", "sudo", "debug_pods"),
     ),
     "Access to NATS": ("creds", "nkey", "context", "tlsca", "tlscert", "tlskey", "offline", "timeout"),
     "Report": ("format_", "json", "output", "verbose", "quiet", "no_color", "fail_on", "baseline"),

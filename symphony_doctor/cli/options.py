@@ -84,6 +84,13 @@ OPTIONS = (
         metavar="[NAMESPACE]",
         help="Find nodes in the pods of the current kubectl context, or of NAMESPACE.",
     ),
+    click.option(
+        "--debug-pods",
+        is_flag=False,
+        flag_value="",
+        metavar="[IMAGE]",
+        help="Read the volumes of pods that do not run or have no shell, through temporary pods.",
+    ),
     *INVENTORY,
     click.option(
         "-s", "--server", "servers", multiple=True, metavar="URL[,URL]", help="Client addresses of NATS servers."

@@ -29,7 +29,7 @@ from symphony_doctor.cli.paths import log_file, node_directories
 from symphony_doctor.errors import UsageError
 from symphony_doctor.sources.discovery.search import Search
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.remote.container_host import ContainerHost
+from symphony_doctor.sources.remote.container_host import KUBERNETES, ContainerHost
 from symphony_doctor.sources.request import Request
 
 ROOT = Path("/")
@@ -151,6 +151,7 @@ def request_of(
     profile: str | None,
     samples: int = 1,
     interval: float = 5.0,
+    debug_pods: str | None = None,
 ) -> Request:
     """Return what the options ask for; raise ``UsageError`` or ``InputError``."""
     wanted = LoginOptions(servers, creds, nkey, context, tlsca, tlscert, tlskey)
@@ -180,6 +181,8 @@ def request_of(
     reached = () if offline else (*taken.servers, *login.servers)
     if not (directories or reached or bundles):
         raise UsageError(no_cluster_error(loaded_inventory))
+    if debug_pods is not None and not any(each.place.startswith(KUBERNETES) for each in directories):
+        raise UsageError("--debug-pods is only for pods. Use --kubernetes or --node k8s://NAMESPACE/POD/DIR")
     judging = judging_from(loaded_inventory)
     print_notices(
         (*inventory_lines(loaded_inventory, judging, directories, reached, wanted.said, is_named=is_named), *login.said)
@@ -200,12 +203,13 @@ def request_of(
         interval=interval,
         uis=() if offline else taken.uis,
         judging=judging,
+        debug_image=debug_pods,
     )
 
 
 EVIDENCE = (
     "nodes", "sudo", "local", "docker", "kubernetes", "servers", "creds", "nkey", "context", "tlsca", "tlscert",
-    "tlskey", "offline", "timeout", "inventory", "no_inventory", "profile",
+    "tlskey", "offline", "timeout", "inventory", "no_inventory", "profile", "debug_pods",
 )  # fmt: skip
 """The options by which nodes and servers are reached."""
 

@@ -124,7 +124,7 @@ def chosen(table: Table) -> Iterator[str]:
             yield f"{name}: {entry.key} {value} is only suggested. {entry.why}"
 
 
-_NOT_HERE = ("inventory", "no_inventory", "profile")
+_NOT_HERE = ("inventory", "no_inventory", "profile", "debug_pods")
 _TAKEN = (*(name for name in EVIDENCE if name not in _NOT_HERE), "load_balancers")
 _WHERE = ("nodes", "local", "docker", "kubernetes", "servers", "context")
 

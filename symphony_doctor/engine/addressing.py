@@ -13,7 +13,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import EDITOR, Command, command_of
+from symphony_doctor.model.command import EDITOR, Command, command_of, without_sudo
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.container_commands import in_containers, pod_of
 from symphony_doctor.model.container_files import loses_data
@@ -189,15 +189,14 @@ def _served(command: Command, cluster: Cluster, services: Mapping[str, str]) -> 
         return words[2:] if is_local and _service_of(other, services).startswith("docker compose") else words
 
     command = replace(command, arguments=here(command.arguments), pipe=here(command.pipe))
-    found = _for_service(command, service.replace("{directory}", shlex.quote(node.host_directory or "")))
-    if found is not None and pod_of(node) is not None and found.arguments[-3:-1] == ("delete", "pod"):
-        found = replace(found, withheld=command.withheld)  # a known pod can be stopped
+    service = service.replace("{directory}", shlex.quote(node.host_directory or ""))
+    found = _for_service(command, service, is_pod_known=pod_of(node) is not None)
     return () if found is None else (found,)
 
 
-def _for_service(command: Command, service: str) -> Command | None:
+def _for_service(command: Command, service: str, *, is_pod_known: bool) -> Command | None:
     """Return a command for the service manager that ``service`` controls; ``None`` for an alternative to it."""
-    program, *rest = command.arguments[command.arguments[0] == "sudo" :]
+    program, *rest = without_sudo(command.arguments)
     is_alternative = program == "docker" and rest[:1] == ["compose"]
     is_control = program == "systemctl" and rest[0] in _CONTROLS
     words = _words(service)
@@ -207,8 +206,13 @@ def _for_service(command: Command, service: str) -> Command | None:
         return _managed(command, *(words[-1] if word == _UNIT else word for word in command.arguments))
     at = words.index(_ACTION) if words else 0
     if words[:1] == ("kubectl",) and is_control:
-        # the controller of a pod makes it again: it cannot be stopped alone
-        withheld = "Kubernetes starts a stopped pod again. Scale its workload down instead" if rest[0] == "stop" else ""
+        # in_containers chooses the commands for a known pod
+        is_possible = is_pod_known or rest[0] != "stop"
+        withheld = (
+            command.withheld
+            if is_possible
+            else "Kubernetes starts a stopped pod again. Scale its workload down instead"
+        )
         return replace(_managed(command, *words[:at], "delete", "pod", *words[at + 1 :]), withheld=withheld)
     if words and (is_control or (is_alternative and "logs" in rest)):
         what = rest[:1] if is_control else rest[1:-1]
@@ -227,7 +231,7 @@ def _managed(command: Command, *arguments: str) -> Command:
 def _words(service: str) -> tuple[str, ...]:
     """Return the words of a command for systemd, Docker or Kubernetes; nothing for another one."""
     command = command_of(service)
-    words = command.arguments[command.arguments[:1] == ("sudo",) :]
+    words = without_sudo(command.arguments)
     is_known = words[:1] == ("systemctl",) or words[:1] in {("docker",), ("kubectl",)}
     return words if is_known and not command.withheld and _ACTION in words[1:-1] else ()
 

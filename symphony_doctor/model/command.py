@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from itertools import groupby
 from typing import Final
@@ -255,3 +255,8 @@ def _quote(argument: str) -> str:
     if quoted.startswith("="):
         return f"'{quoted}'"
     return quoted.replace("##", "#''#")
+
+
+def without_sudo(arguments: Sequence[str]) -> tuple[str, ...]:
+    """Return a command without ``sudo``: privileges depend on how the node is reached."""
+    return tuple(arguments[1:] if arguments and arguments[0] == "sudo" else arguments)

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import EDITOR, Command, Operation, shell_line
+from symphony_doctor.model.command import EDITOR, Command, Operation, shell_line, without_sudo
 from symphony_doctor.model.container_files import edit_command, is_in_container, keeps_name, why_unchangeable
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, STOPPED, Pod
@@ -31,6 +31,11 @@ _STARTS: Final = frozenset({Operation.START, Operation.RESTART, Operation.REPLAC
 def pod_of(node: Node | None) -> Pod | None:
     """Return the container in which the files of a node were read."""
     return node.pod.value if node is not None and is_in_container(node) and isinstance(node.pod, Seen) else None
+
+
+def fails_to_start(pod: Pod) -> bool:
+    """Return whether the container of a pod keeps exiting, so that only a second pod can reach its volumes."""
+    return bool(pod.waiting and pod.last_exit and pod.files_manifest) and not pod.is_stopped
 
 
 def stop_container(pod: Pod) -> tuple[Command, Command]:
@@ -106,19 +111,34 @@ class _Translation:
         self._nodes = {node.name: (node, pod) for node in cluster.nodes if (pod := pod_of(node)) is not None}
         self._stopped = {name for name, (_, pod) in self._nodes.items() if pod.is_stopped}
         self._forwarded: set[str] = set()
+        self._failing = {name for name, (_, pod) in self._nodes.items() if fails_to_start(pod)}
         self.obstacle = ""
 
     def of(self, commands: Iterable[Command | str]) -> tuple[Command | str, ...]:
         found: list[Command | str] = []
+        stopped_here: list[str] = []
         for command in commands:
+            if isinstance(command, Command) and command.node in self._failing and self._uses_volume(command):
+                stopped_here.append(command.node)
+                found += self._control(Command(("kubectl",), command.node, operation=Operation.STOP), command.node)
             if isinstance(command, str) or not command.arguments or command.withheld or not self._nodes:
                 found.append(command)
             else:
                 found += (each for inside in self._on_node(command) for each in self._with_forward(inside))
+        for name in stopped_here:
+            if name in self._stopped:
+                found += self._control(Command(("kubectl",), name, operation=Operation.START), name)
         return tuple(found)
 
+    def _uses_volume(self, command: Command) -> bool:
+        """Return whether a command changes files on a volume of its node."""
+        name, words = command.node or "", without_sudo(command.arguments)
+        if command.withheld or not words or words[0] not in {EDITOR, *_CHANGES}:
+            return False
+        return any(_is_on_volume(self._nodes[name][1], self._path(name, each)) for each in words[1:])
+
     def _on_node(self, command: Command) -> Iterable[Command]:
-        name, words = command.node or "", _without_sudo(command.arguments)
+        name, words = command.node or "", without_sudo(command.arguments)
         if name not in self._nodes or not words:
             return (command,)
         if command.operation is Operation.STOP or command.operation in _STARTS:
@@ -139,6 +159,7 @@ class _Translation:
         pod, was_stopped, stops = self._nodes[name][1], name in self._stopped, command.operation is Operation.STOP
         (self._stopped.add if stops else self._stopped.discard)(name)
         self._forwarded.discard(name)
+        self._failing.discard(name)
         if command.arguments[0] != "kubectl":
             return (command,)
         if stops and not pod.files_manifest:
@@ -167,9 +188,9 @@ class _Translation:
         return posixpath.normpath(posixpath.join(self._nodes[name][0].host_directory or "/", path))
 
     def _program(self, name: str, arguments: tuple[str, ...], *options: str) -> tuple[str, ...]:
-        words = _without_sudo(arguments)
+        words = without_sudo(arguments)
         if words[:1] == ("ssh",) and words[2:] and words[1] in self._nodes:
-            name, words = words[1], _without_sudo(words[2:])
+            name, words = words[1], without_sudo(words[2:])
         if not words or words[0] not in _CHANGES | _READS:
             return arguments
         # relative paths start at the node's directory, which is not where a container runs programs
@@ -230,7 +251,3 @@ class _Translation:
 def _is_on_volume(pod: Pod, path: str) -> bool:
     mount = pod.mount(path)
     return mount is not None and mount.kind in DATA_VOLUMES
-
-
-def _without_sudo(arguments: tuple[str, ...]) -> tuple[str, ...]:
-    return arguments[arguments[:1] == ("sudo",) :]

@@ -94,9 +94,9 @@ class Reason(StrEnum):
     NO_SHELL = (
         "no shell",
         State.UNREACHABLE,
-        "{where}: the image has no shell. The doctor needs sh, tar and find in the container. Use --node with {detail}",
+        "{where}: the image has no shell. The doctor needs sh, tar and find in the container. Use {detail}",
     )
-    """The detail is another place that has the same files."""
+    """The detail is the option that reads the same files in another way."""
 
     NOT_FOUND = "not found", State.ABSENT, "{where} does not exist"
     PERMISSION_DENIED = "permission denied", State.DENIED, "{where}: permission denied; run as its owner or as root"

@@ -445,8 +445,11 @@ def endpoints_of(cluster: Cluster, reach: RepairAccess) -> list[Endpoint]:
 @asynccontextmanager
 async def locked_for(reach: RepairAccess, journal: Journal, steps: Iterable[PlannedStep]) -> AsyncIterator[None]:
     """Hold the locks of the journal and, where steps may change files, of all node directories."""
-    changes_files = any(planned.step.access is None for planned in steps)
-    folders = reach.directories.values() if changes_files else ()
-    async with locked_remotely(reach.remote.values() if changes_files else ()):
-        with locked([journal.directory, *folders]):
-            yield
+    on_files = [planned.step for planned in steps if planned.step.access is None]
+    nodes = {dict(step.parameters).get("node") for step in on_files}
+    async with locked_remotely(reach.remote.values() if on_files else ()), AsyncExitStack() as stack:
+        stack.enter_context(locked([journal.directory, *(reach.directories.values() if on_files else ())]))
+        for shell in reach.remote.values():
+            if shell.name in nodes:
+                await stack.enter_async_context(shell.mounted())
+        yield

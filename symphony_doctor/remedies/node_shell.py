@@ -22,6 +22,7 @@ from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import paste_lines
 from symphony_doctor.model.container_commands import (
+    fails_to_start,
     remove_files_pod,
     restart_pod,
     run_files_pod,
@@ -38,6 +39,7 @@ from symphony_doctor.sources.remote.session import SSH_OPTIONS
 
 _ABSENT: Final = 44
 _SECONDS: Final = 60.0
+_CONTROL_SECONDS: Final = 300.0
 _COPY_SECONDS: Final = 24 * 3600.0
 _IN_DIRECTORY: Final = 'cd -- "$1" && shift && exec "$@"'
 """Runs a program in a directory."""
@@ -142,15 +144,32 @@ class NodeShell(Struct, frozen=True):
         steps = paste_lines((remove_files_pod(pod), *run_files_pod(pod), *stop_container(pod)), in_order=True)
         return (f"{' && '.join(steps)} || {{ {steps[0]}; false; }}",)
 
+    @contextlib.asynccontextmanager
+    async def mounted(self) -> AsyncIterator[None]:
+        """Keep the volumes of a pod that fails to start in a second pod until the block ends. Raises ``NodeFailed``."""
+        pod = self.pod
+        if pod is None or not fails_to_start(pod):
+            yield
+            return
+        remove, *start = paste_lines((remove_files_pod(pod), *run_files_pod(pod)), in_order=True)
+        try:
+            await self._manager.run(" && ".join((remove, *start)), what="mount its volumes", seconds=_CONTROL_SECONDS)
+            yield
+        finally:
+            await self._manager.run(remove, what=f"delete pod {pod.files_name}")
+
+    @property
+    def _manager(self) -> NodeShell:
+        """Return the shell that starts and stops the node: for a container, that of this machine."""
+        return replace(self, place=replace(self.place, host=None)) if self._is_in_container else self
+
     async def control(self, action: str) -> None:
         """Start, stop or restart the node by its service manager."""
-        # a container is started and stopped from outside
-        shell = replace(self, place=replace(self.place, host=None)) if self._is_in_container else self
         commands = self.control_commands(action)
         if not commands or commands[0].startswith("#"):
             raise self._failure(f"cannot {action} its pod. Check the permission to list pods", b"")
         for command in commands:
-            await shell.run(command, what=f"{action} the service", seconds=300.0)
+            await self._manager.run(command, what=f"{action} the service", seconds=_CONTROL_SECONDS)
 
     async def read(self, path: str) -> bytes | None:
         """Return a file, ``None`` where there is none."""

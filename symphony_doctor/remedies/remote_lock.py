@@ -17,6 +17,7 @@ from symphony_doctor.errors import LockedError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.remedies.lock import NAME, RENEWAL, holder, locked_message
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
+from symphony_doctor.sources.remote.container_host import is_container
 
 _CONNECTING: Final = 30.0
 _ENDING: Final = 5.0
@@ -67,6 +68,8 @@ async def _held(shell: NodeShell) -> AsyncIterator[None]:
             if answer.startswith(b"{"):
                 raise LockedError(printable(locked_message(answer, shell.place.place)))
             why = "the directory is not writable" if answer == _UNWRITABLE else "the host does not respond"
+            if not answer and is_container(shell.place.place):
+                why = "the container does not respond, or its image has no shell. Repairs need sh"
             raise UsageError(f"cannot lock {shell.place.place}: {why}. Nothing was changed")
         renewing = asyncio.create_task(_renew(writer))
         try:

@@ -43,6 +43,7 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
 
 _NO_POD = Missing.of(Reason.NO_CONTAINER)
+_POD_START_SECONDS = 60.0
 
 
 async def collect(
@@ -64,9 +65,13 @@ async def collect(
     hosts.forget()
     use_daemon_threads()
     read_token, read_config = hosts.readers(fingerprint)
-    deadline = Deadline.after(request.seconds)
     nodes = _distinct(request.directories)
     do, seconds = request.control.do, request.seconds
+    if request.debug_image is not None:
+        start = Deadline.after(max(seconds, _POD_START_SECONDS))
+        starting = partial(hosts.update_debug_pods, nodes, request.debug_image, start)
+        await do("pods", "starting debug pods", start.seconds, starting, lambda _: None)
+    deadline = Deadline.after(seconds)
     servers = LocalServers()
     waits = asyncio.create_task(_local_pressure(nodes, servers, deadline))
     describing = asyncio.create_task(_pods(nodes, request))

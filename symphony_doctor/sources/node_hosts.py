@@ -20,6 +20,7 @@ from symphony_doctor.sources.remote.container_host import ContainerHost, is_cont
 from symphony_doctor.sources.remote.host import RemoteHost
 
 if TYPE_CHECKING:
+    from symphony_doctor.sources.remote.debug_pod import DebugPod
     from symphony_doctor.sources.remote.files import RemoteFiles
     from symphony_doctor.sources.remote.pod_files import PodFiles
     from symphony_doctor.sources.remote.session import RemoteSession
@@ -39,6 +40,7 @@ class NodeHosts:
         self._remote: dict[str, RemoteFiles] = {}
         self._sessions: dict[str, RemoteSession] = {}
         self._pods: dict[str, PodFiles] = {}
+        self._debug_pods: dict[str, DebugPod] = {}
         self._ended: list[RemoteFiles] = []
         self._looks = 0
         self._readers: tuple[TokenReader, StreamConfigReader] | None = None
@@ -55,8 +57,19 @@ class NodeHosts:
             from symphony_doctor.sources.discovery.kubernetes import kubectl_of  # noqa: PLC0415 - only of pods
             from symphony_doctor.sources.remote.pod_files import PodFiles  # noqa: PLC0415
 
-            self._pods[node.place] = PodFiles(remote, node.host, kubectl_of(self.environment))
+            debug = self._debug_pods[node.place].files if node.place in self._debug_pods else None
+            self._pods[node.place] = PodFiles(remote, node.host, kubectl_of(self.environment), debug)
         return self._pods[node.place]
+
+    async def update_debug_pods(self, nodes: Iterable[NodeDirectory], image: str, deadline: Deadline) -> None:
+        """Keep a debug pod for each pod that does not run or has no shell. Call it after ``forget``."""
+        from symphony_doctor.sources.discovery.kubernetes import kubectl_of  # noqa: PLC0415 - only of pods
+        from symphony_doctor.sources.remote.debug_pod import DebugPod  # noqa: PLC0415
+
+        for node in nodes:
+            if isinstance(node.host, ContainerHost) and node.host.is_pod and node.place not in self._debug_pods:
+                self._debug_pods[node.place] = DebugPod(node.host, node.directory, kubectl_of(self.environment))
+        await asyncio.gather(*(each.update(image, deadline) for each in self._debug_pods.values()))
 
     def remote(self, node: NodeDirectory, host: RemoteHost) -> RemoteFiles:
         """Return the connection to the host of a node."""
@@ -114,8 +127,11 @@ class NodeHosts:
         return {place: each.session.seen_as for place, each in self._remote.items() if each.session.seen_as}
 
     async def close(self) -> None:
-        """End all connections."""
-        await asyncio.gather(*(each.close() for each in (*self._remote.values(), *self._ended)))
+        """End all connections, and delete the debug pods."""
+        await asyncio.gather(
+            *(each.close() for each in (*self._remote.values(), *self._ended)),
+            *(each.close() for each in self._debug_pods.values()),
+        )
 
 
 @asynccontextmanager

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.settings import DEFAULT_CLIENT_PORT
 from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.texts import with_texts
 from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.child_start import complete_start
@@ -47,7 +48,7 @@ async def query_pods(
     """
     pods = [each for each in nodes if isinstance(each.host, ContainerHost) and each.host.is_pod]
     configured = {each.directory: _configured_ports(each) for each in files}
-    running = {each.directory for each in files if isinstance(each.pod, Seen) and not each.pod.value.waiting}
+    states = {each.directory: each.pod.value for each in files if isinstance(each.pod, Seen)}
     async with contextlib.AsyncExitStack() as stack:
         deadline = Deadline.after(request.seconds)
         forwarded = await asyncio.gather(
@@ -59,7 +60,7 @@ async def query_pods(
                     request.environment,
                     deadline,
                     stack,
-                    is_running=each.place in running,
+                    pod=states.get(each.place),
                 )
                 for each in pods
             )
@@ -127,7 +128,7 @@ async def _forward(
     deadline: Deadline,
     stack: contextlib.AsyncExitStack,
     *,
-    is_running: bool,
+    pod: Pod | None,
 ) -> Sequence[tuple[int, str, int]] | Missing:
     """Forward the ports of one pod, and return them as ``Container.ports``."""
     host = node.host
@@ -136,9 +137,15 @@ async def _forward(
     try:
         listening = await hosts.remote(node, host).listening_ports(deadline)
     except UnreachedError as error:
-        if not is_running or not configured:
+        if pod is not None and pod.waiting:
+            return Missing.of(Reason.NO_CONNECTION, f"pod {pod.name}", pod.waiting)
+        if pod is None or not configured:
             return error.missing
-        listening = frozenset(configured)  # forwarding needs no shell
+        # a connection to a closed port ends kubectl with all its ports, and only a shell can list the open ones
+        each_alone = (forward_ports(host, (port,), environment, deadline, stack) for port in sorted(configured))
+        results = await asyncio.gather(*each_alone)
+        opened = [port for each in results if not isinstance(each, Missing) for port in each]
+        return next((each for each in results if isinstance(each, Missing)), opened)
     except TimeoutError:
         return Missing.of(Reason.TIMED_OUT, node.place, "while reading the open ports")
     # with hostNetwork, all ports of the machine are listed

@@ -53,6 +53,8 @@ class Request(Struct, frozen=True):
     uis: tuple[Address, ...] = ()
     judging: Judging = DEFAULT_JUDGING
     control: ProgressControl = field(default_factory=ProgressControl)
+    debug_image: str | None = None
+    """the image of debug pods; empty for that of each node, ``None`` if none may be started"""
 
     @property
     def is_live(self) -> bool:

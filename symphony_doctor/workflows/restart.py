@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Command, Operation
+from symphony_doctor.model.command import Command, Operation, without_sudo
 from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
@@ -89,7 +89,7 @@ def _services(commands: Iterable[Command | str]) -> dict[str, Operation]:
 
 
 def _looks(command: Command) -> bool:
-    words = command.arguments[1:] if command.arguments[0] == "sudo" else command.arguments
+    words = without_sudo(command.arguments)
     return words[0] in _LOOKS or words[:2] == ("nats", "server")
 
 

@@ -24,6 +24,14 @@ def save(path: Path) -> Path:
     return save_layer(path, _layer(), {"Env": ["PATH=/bin"], "Cmd": ["sleep", "100000000"]}, IMAGE, PAUSE)
 
 
+def save_without_shell(path: Path, name: str) -> Path:
+    """Write an image that contains only nats-server; return the path."""
+    layer = io.BytesIO()
+    with tarfile.open(fileobj=layer, mode="w") as archive:
+        _add(archive, "bin/nats-server", find_server(None).read_bytes())
+    return save_layer(path, layer.getvalue(), {"Env": ["PATH=/bin"]}, name)
+
+
 def save_layer(path: Path, layer: bytes, settings: Mapping[str, object], *names: str) -> Path:
     """Write an image of one layer, a tar archive; return the path."""
     digest = hashlib.sha256(layer).hexdigest()

@@ -18,6 +18,7 @@ from .images import IMAGE
 from .kubernetes import wait
 from .live_nodes import assert_seen_whole
 from .program import Done, doctor, free_port, listing
+from .test_kubernetes import PODS, configure
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not CAN_RUN, reason=WHY)]
 
@@ -347,3 +348,35 @@ def test_the_printed_commands_move_the_store_of_a_stopped_container(
 
     assert {each.stat().st_ino for each in (node / "new").rglob("streams/*/msgs")} == streams != set()
     docker.docker("rm", "--force", *NODES)
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")
+def test_a_project_on_its_own_network_needs_no_published_ports(docker: Daemon, origin: Path, tmp_path: Path) -> None:
+    """The doctor connects to the addresses that the daemon reports, and finds a container that was stopped."""
+    configure(tmp_path, origin)
+    addresses = {name: f"10.91.0.{number}" for number, name in enumerate(PODS, 2)}
+    services = {
+        name: {
+            "image": IMAGE, "volumes": [f"./{name}:/opt/symphony"], "working_dir": "/opt/symphony",
+            "command": ["sh", "-c", "httpd -p 8080 -h ui; exec nats-server -c /opt/symphony/nats.config"],
+            "networks": {"default": {"ipv4_address": address}}, "extra_hosts": addresses,
+        }
+        for name, address in addresses.items()
+    }  # fmt: skip
+    file, networks = tmp_path / "compose.yaml", {"default": {"ipam": {"config": [{"subnet": "10.91.0.0/24"}]}}}
+    file.write_text(json.dumps({"name": "bridged", "services": services, "networks": networks}))
+    access = ("--docker", f"--creds={origin}/credentials/system.creds", "--format=json")
+
+    def call(*arguments: str) -> Done:
+        return doctor("run", *arguments, *access, environment=docker.environment, directory=tmp_path, within=200)
+
+    try:
+        docker.docker("compose", "-f", file, "up", "--detach")
+        healthy = call("--wait=1m")
+        assert (healthy.status, len(healthy.report["summary"]["coverage"]["nats"])) == (0, 3), healthy.err
+        docker.docker("compose", "-f", file, "stop", PODS[1])
+        assert "docker compose" in paste(docker.environment, call().findings("QU002")[0])
+        assert call("--wait=1m").status == 0
+    finally:
+        docker.docker("compose", "-f", file, "down")

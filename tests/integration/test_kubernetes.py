@@ -19,7 +19,7 @@ from symphony_doctor.lab.cluster import Lab
 from tests.places.runtimes import Pods
 
 from .containers import paste
-from .images import IMAGE, save_layer
+from .images import IMAGE, save_layer, save_without_shell
 from .kubernetes import CAN_RUN, WHY, Kubernetes, cluster, import_image, wait
 from .program import Done, doctor
 
@@ -510,9 +510,17 @@ def test_pods_of_deployments_are_repaired(kubernetes: Kubernetes, tmp_path: Path
     def call(*arguments: str) -> Done:
         return doctor("run", *arguments, *access, environment=kubernetes.environment, within=600)
 
+    def configurations() -> set[str]:
+        return {(each.directory / "nats.config").read_text() for each in lab.nodes}
+
+    broken = configurations()
     wait(lambda: code in call("--format=json").codes, "the fault")
     confirmed = (f"--yes-destructive={each.removeprefix('pod/')}" for each in pods)
     done = call("--fix", "--yes", "--restart", *confirmed, f"--journal={tmp_path}/journal")
+    is_replicated = all((tmp_path / name / each).is_dir() for name in NODES for each in streams)
+    repaired = configurations()
+    undoing = ("fix", "undo", "--yes", f"--journal={tmp_path}/journal", *access[:-1])
+    undone = doctor(*undoing, environment=kubernetes.environment, within=600)
     after = kubernetes.kubectl("get", "pods", "-n", "single", "-o", "name").split()
     kubernetes.kubectl("delete", "deployments", "-n", "single", "--all", "--cascade=foreground")
 
@@ -520,7 +528,9 @@ def test_pods_of_deployments_are_repaired(kubernetes: Kubernetes, tmp_path: Path
     assert after == pods
     assert done.err.count(": restart ...") <= 1, f"an ignored finding causes no restart: {done.err}"
     assert streams
-    assert all((tmp_path / name / each).is_dir() for name in NODES for each in streams)
+    assert is_replicated
+    assert undone.status == 0, undone.out + undone.err
+    assert configurations() & broken > repaired & broken, undone.out
 
 
 @pytest.mark.thorough
@@ -539,6 +549,89 @@ def test_a_certificate_need_not_name_the_forwarded_address(kubernetes: Kubernete
         assert "the certificate is not trusted" in run(kubernetes, *access).out
     finally:
         pods.remove(node)
+
+
+def with_claim(kubernetes: Kubernetes, node: Path, namespace: str, image: str, **scratch: str) -> None:
+    """Run a node as a pod whose directory is a bound PersistentVolumeClaim; ``scratch`` are paths of emptyDirs."""
+    scope, size = {"name": node.name, "namespace": namespace}, {"storage": "1Gi"}
+    volume, modes = f"{namespace}-{node.name}", {"accessModes": ["ReadWriteOnce"]}
+    machine = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+    container = {
+        "name": "symphony", "image": image, "workingDir": "/opt/symphony",
+        "command": ["nats-server", "-c", "/opt/symphony/nats.config"],
+        "volumeMounts": [{"name": name, "mountPath": at} for name, at in {"data": "/opt/symphony", **scratch}.items()],
+    }  # fmt: skip
+    volumes = [
+        {"name": "data", "persistentVolumeClaim": {"claimName": node.name}},
+        *({"name": name, "emptyDir": {}} for name in scratch),
+    ]
+    local = {"local": {"path": str(node)}, "nodeAffinity": {"required": {"nodeSelectorTerms": [machine]}}}
+    claim = {**modes, "volumeName": volume, "resources": {"requests": size}}
+    pod = {"hostNetwork": True, "securityContext": {"fsGroup": 2000}, "containers": [container], "volumes": volumes}
+    kubernetes.apply(
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}},
+        {
+            "apiVersion": "v1",
+            "kind": "PersistentVolume",
+            "metadata": {"name": volume},
+            "spec": {**modes, **local, "capacity": size},
+        },
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": scope, "spec": claim},
+        {"apiVersion": "v1", "kind": "Pod", "metadata": scope, "spec": pod},
+    )
+
+
+def test_a_pod_without_a_shell_is_read_through_a_debug_pod(kubernetes: Kubernetes, tmp_path: Path) -> None:
+    """Nothing changes on its volume. Its store is an emptyDir, which must be unknown, not empty."""
+    lab = asyncio.run(Lab.create(tmp_path / "lab", nodes=1))
+    asyncio.run(lab.stop())
+    node = lab.nodes[0].directory
+    import_image(kubernetes.root, save_without_shell(tmp_path / "image.tar", "bare:1"))
+    with_claim(kubernetes, node, "bare", "bare:1", store="/opt/symphony/storage")
+    wait(lambda: "Running" in kubernetes.kubectl("get", "pods", "-n", "bare"), "the pod")
+    (node / "private").touch(0o600)
+    before, access = (node / "private").stat(), ("--kubernetes=bare", f"--creds={lab.system_credentials}")
+
+    assert "Use --debug-pods busybox" in run(kubernetes, *access).out
+    assert "with an image that has a shell" in run(kubernetes, *access, "--debug-pods").out
+    done = run(kubernetes, *access, f"--debug-pods={IMAGE}")
+
+    assert done.check("CF001")["status"] == "passed"
+    assert done.report["summary"]["coverage"]["nats"] == ["node1"]
+    assert "is not on a volume that a debug pod can mount" in done.check("K8002")["reason"]
+    assert (node / "private").stat() == before
+    assert kubernetes.kubectl("get", "pods", "-n", "bare", "-o", "name").split() == ["pod/node1"]
+    kubernetes.kubectl("delete", "namespace", "bare", "--wait=false")
+
+
+@pytest.mark.thorough
+def test_a_pod_in_a_restart_loop_is_read_and_repaired(kubernetes: Kubernetes, tmp_path: Path) -> None:
+    """The cause is in nats.config on its claim."""
+    lab = asyncio.run(Lab.create(tmp_path / "lab"))
+    asyncio.run(lab.stop())
+    config = lab.nodes[2].directory / "nats.config"
+    config.write_text(re.sub(r"server_name: .*\n", "", config.read_text()))
+    for node in lab.nodes:
+        with_claim(kubernetes, node.directory, "looping", IMAGE)
+    wait(lambda: "CrashLoopBackOff" in kubernetes.kubectl("get", "pods", "-n", "looping"), "the restart loop")
+    access = ("--kubernetes=looping", "--timeout=20s", f"--creds={lab.system_credentials}", "--ignore=UI001,K8003")
+
+    def call(*arguments: str) -> Done:
+        return doctor("run", *arguments, *access, environment=kubernetes.environment, within=600)
+
+    def roots(*arguments: str) -> list[str]:
+        findings = call("--format=json", *arguments).report["findings"]
+        return [each["code"] for each in findings if not each["cause"] and each["severity"] == "error"]
+
+    wait(lambda: roots() == ["K8001"], "the pod as the only root cause")
+    assert "requires `server_name`" in call("--format=json").out
+    wait(lambda: roots("--debug-pods") == ["RT004"], "the setting as the only root cause")
+    done = call("--debug-pods", "--fix", "--yes", "--restart", f"--journal={tmp_path}/journal")
+
+    assert "server_name" in config.read_text(), done.out + done.err
+    assert call("--wait=3m").status == 0
+    assert kubernetes.kubectl("get", "pods", "-n", "looping", "-o", "name").split() == [f"pod/{each}" for each in NODES]
+    kubernetes.kubectl("delete", "namespace", "looping", "--wait=false")
 
 
 def test_the_missing_permission_is_named(kubernetes: Kubernetes) -> None:

@@ -112,7 +112,7 @@ class Pods:
             # the kubelet reports a change a moment later
             state = "Ready" if each.pid is not None else "Ready=false"
             self.kubernetes.kubectl("wait", f"--for=condition={state}", f"pod/{each.name}")
-        return {"--kubernetes": ["--kubernetes", "default"]}
+        return {"--kubernetes": ["--kubernetes", "default", "--debug-pods"]}
 
 
 @contextlib.contextmanager

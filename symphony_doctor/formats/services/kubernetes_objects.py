@@ -13,6 +13,7 @@ from msgspec import Struct, field
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.kubernetes import (
     DATA_VOLUMES,
+    READABLE_VOLUMES,
     STOPPED,
     ContainerExit,
     IngressRoute,
@@ -32,6 +33,9 @@ _URL_PATH = re.compile(r"(?:localhost|127\.0\.0\.1)(?::\d+)?(/[\w/?=&.-]*)")
 _LONGEST_VALUE = 128 * 1024
 """Characters of an environment variable that Linux accepts."""
 _HELPER = {"app.kubernetes.io/managed-by": "symphony-doctor"}
+_REPAIR_SECONDS = 86_400
+_DEBUG_SECONDS = 900
+"""Lifetime of a debug pod, in case the doctor is killed before it can delete the pod."""
 _STARTING = frozenset({"ContainerCreating", "PodInitializing"})
 
 
@@ -51,6 +55,7 @@ class Metadata(_Object, frozen=True):
 
     name: str = ""
     namespace: str = ""
+    uid: str = ""
     labels: dict[str, str] = field(default_factory=dict)
     annotations: dict[str, str] = field(default_factory=dict)
     owner_references: tuple[Owner, ...] = ()
@@ -167,6 +172,7 @@ class PodSpec(_Object, frozen=True):
     hostname: str = ""
     subdomain: str = ""
     host_network: bool = False
+    image_pull_secrets: tuple[dict[str, str], ...] = ()
     security_context: dict[str, object] = field(default_factory=dict)
 
 
@@ -241,7 +247,7 @@ class PodObject(_Object, frozen=True):
 
     @property
     def is_helper(self) -> bool:
-        """Tell whether it only gives access to the files of a stopped pod."""
+        """Tell whether it only gives access to the files of another pod."""
         return _has(self.metadata.labels, _HELPER)
 
     def environment_of(self, container: ContainerSpec, read: ReadValues = lambda _kind, _name: {}) -> dict[str, str]:
@@ -272,20 +278,38 @@ class PodObject(_Object, frozen=True):
 
     def files_manifest(self, container: ContainerSpec) -> str:
         """Return JSON of an idle pod with the machine, user and data volumes of a container; empty without any."""
-        volumes = {str(each.get("name")): each for each in self.spec.volumes if DATA_VOLUMES & each.keys()}
+        volumes = [each for each in self.spec.volumes if DATA_VOLUMES & each.keys()]
+        spec = self._idle_spec(container, container.image.removesuffix(STOPPED), volumes, is_read_only=False)
+        return msgspec.json.encode({"metadata": {"labels": _HELPER}, "spec": spec}).decode() if spec else ""
+
+    def debug_manifest(self, container: ContainerSpec, image: str) -> str:
+        """Return JSON of a short-lived pod that can only read the volumes of a container; empty without any."""
+        volumes = [_read_only(each) for each in self.spec.volumes if READABLE_VOLUMES & each.keys()]
+        spec = self._idle_spec(container, image, volumes, is_read_only=True)
+        if not spec:
+            return ""
+        spec |= {"restartPolicy": "Never", "automountServiceAccountToken": False}
+        spec |= _filled(activeDeadlineSeconds=_DEBUG_SECONDS, imagePullSecrets=self.spec.image_pull_secrets)
+        # it ends with its owner, so it cannot keep a volume from a new pod on another machine
+        owner = {"apiVersion": "v1", "kind": "Pod", "name": self.metadata.name, "uid": self.metadata.uid}
+        return msgspec.json.encode({"metadata": {"labels": _HELPER, "ownerReferences": [owner]}, "spec": spec}).decode()
+
+    def _idle_spec(
+        self, container: ContainerSpec, image: str, volumes: list[dict[str, object]], *, is_read_only: bool
+    ) -> dict[str, object]:
         variables = self.environment_of(container)
         mounts = []
         for each in container.volume_mounts:
-            if each.name in volumes:
+            if any(each.name == volume.get("name") for volume in volumes):
                 below = each.sub_path or _expanded(each.sub_path_expr, variables)
                 if below is None:
-                    return ""
-                mounts.append(_filled(name=each.name, mountPath=each.mount_path, subPath=below))
+                    return {}
+                mounts.append(_filled(name=each.name, mountPath=each.mount_path, subPath=below, readOnly=is_read_only))
         idle = _filled(
             name="files",
-            image=container.image.removesuffix(STOPPED),
+            image=image,
             imagePullPolicy="IfNotPresent",
-            command=["sleep", "86400"],
+            command=["sleep", str(_DEBUG_SECONDS if is_read_only else _REPAIR_SECONDS)],
             volumeMounts=mounts,
             securityContext=container.security_context,
         )
@@ -294,9 +318,9 @@ class PodObject(_Object, frozen=True):
             terminationGracePeriodSeconds=1,
             securityContext=self.spec.security_context,
             containers=[idle],
-            volumes=[each for name, each in volumes.items() if any(mount.get("name") == name for mount in mounts)],
+            volumes=[each for each in volumes if any(mount.get("name") == each.get("name") for mount in mounts)],
         )
-        return msgspec.json.encode({"metadata": {"labels": _HELPER}, "spec": spec}).decode() if mounts else ""
+        return spec if mounts else {}
 
     def status_of(self, container: str) -> ContainerStatus:
         """Return the state of a container; the empty one before it was made."""
@@ -309,7 +333,9 @@ class PodObject(_Object, frozen=True):
         kinds = {name: next((key for key in each if key != "name"), "") for name, each in volumes.items()}
         status = self.status_of(container.name)
         ended = status.state.terminated or status.last_state.terminated
-        waiting = status.state.waiting.reason if status.state.waiting is not None else ""
+        # between two restarts, the kubelet reports the container as terminated for a while
+        halted = status.state.waiting or status.state.terminated
+        waiting = halted.reason if halted is not None else ""
         limit = container.resources.limits.get("memory", "")
         probes = (each.probe for each in (container.readiness_probe, container.startup_probe) if each is not None)
         obstacle = self.status.obstacle if status.state.running is None else ""
@@ -338,6 +364,12 @@ class PodObject(_Object, frozen=True):
             is_stopped=container.image.endswith(STOPPED),
             files_manifest=self.files_manifest(container),
         )
+
+
+def _read_only(volume: dict[str, object]) -> dict[str, object]:
+    """Return a volume whose files the kubelet does not change: it applies ``fsGroup`` to a writable claim."""
+    claim = volume.get("persistentVolumeClaim")
+    return volume | {"persistentVolumeClaim": claim | {"readOnly": True}} if isinstance(claim, dict) else volume
 
 
 def _filled(**fields: object) -> dict[str, object]:

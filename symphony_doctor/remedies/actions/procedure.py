@@ -20,7 +20,7 @@ from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats.config.option_kinds import duration
 from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
+from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange, without_sudo
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.remedies.actions.config import edited
 
@@ -77,10 +77,10 @@ def is_procedure(remedy: Remedy) -> bool:
     if remedy.action is not None or not commands or len(commands) < len(remedy.commands):
         return False
     # servers repair some faults by themselves, and a repair waits for that
-    return all(_words(each.arguments)[:3] == _WAIT for each in commands) or any(
+    return all(without_sudo(each.arguments)[:3] == _WAIT for each in commands) or any(
         each.configuration_of is not None
         or each.operation is Operation.STOP
-        or _words(each.arguments)[:1] in {(name,) for name in _CHANGES}
+        or without_sudo(each.arguments)[:1] in {(name,) for name in _CHANGES}
         for each in commands
     )
 
@@ -118,7 +118,7 @@ def instructions(commands: Iterable[Command | str]) -> tuple[Instruction, ...] |
 
 
 def _instruction(command: Command) -> Instruction | Refusal | None:
-    node, words = command.node or "", _words(command.arguments)
+    node, words = command.node or "", without_sudo(command.arguments)
     if command.configuration_of is not None:
         return Instruction(Kind.CONFIGURE, node, (command.configuration_of,))
     if command.withheld:
@@ -142,20 +142,15 @@ def _instruction(command: Command) -> Instruction | Refusal | None:
 def _changing(command: Command, node: str, words: tuple[str, ...]) -> Instruction | Refusal:
     """Translate a command that changes files, on the host that ``ssh`` names where it does."""
     if words[0] == "ssh" and not command.pipe:
-        node, words = words[1], _words(words[2:])
+        node, words = words[1], without_sudo(words[2:])
     if words[:1] not in {(name,) for name in _CHANGES} or command.then or command.input:
         return Refusal(f"do this by hand: {command.comment or words[0]}")
     if not command.pipe:
         return Instruction(Kind.RUN, node, words)
-    other, reading = node, _words(command.pipe)
+    other, reading = node, without_sudo(command.pipe)
     if reading[0] == "ssh":
-        other, reading = reading[1], _words(reading[2:])
+        other, reading = reading[1], without_sudo(reading[2:])
     return Instruction(Kind.SEND, node, words, other, reading)
-
-
-def _words(arguments: Sequence[str]) -> tuple[str, ...]:
-    """Return a command without ``sudo``: rights are a matter of how the node is reached."""
-    return tuple(arguments[1:] if arguments[:1] == ("sudo",) else arguments)
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:

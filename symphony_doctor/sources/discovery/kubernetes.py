@@ -159,7 +159,7 @@ def with_pods(nodes: Iterable[NodeDirectory], kubectl: Kubectl) -> tuple[NodeDir
         host = node.host
         if node.container is not None or not isinstance(host, ContainerHost) or not host.is_pod:
             return node
-        pod = pod_of(host, kubectl)
+        pod = get_pod(host, kubectl)
         return (
             node if pod is None else replace(node, container=_container(pod, container_of(pod, host.container), read))
         )
@@ -168,7 +168,7 @@ def with_pods(nodes: Iterable[NodeDirectory], kubectl: Kubectl) -> tuple[NodeDir
         return tuple(threads.map(described, nodes))
 
 
-def pod_of(host: ContainerHost, kubectl: Kubectl) -> PodObject | None:
+def get_pod(host: ContainerHost, kubectl: Kubectl) -> PodObject | None:
     """Return the pod of a container, ``None`` where the API server does not tell it."""
     found = kubectl.get_one("pod", host.host, PodObject, host.namespace)
     return found if isinstance(found, PodObject) and found.spec.containers else None

@@ -207,7 +207,7 @@ def _digest(
     logs = digest.result(truncated=truncated)
     if not logs:
         return Missing.of(Reason.NO_LOG, str(path), f"{path} is empty")
-    if all(log.last_at is None and not log.events and log.quorum_at is None for log in logs):
+    if all(log.last_at is None and not (log.events or log.fatal) and log.quorum_at is None for log in logs):
         why = (
             f"{path} has no lines with a time. Expected the log of nats-server, or the output of `journalctl -o json` "
             "or `docker compose logs -t`"

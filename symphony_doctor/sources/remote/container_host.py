@@ -133,11 +133,10 @@ def container_failure(host: ContainerHost, where: str, printed: str, status: int
         every = "kubectl get pods --all-namespaces" if host.is_pod else "docker ps --all"
         why = f"the container does not exist. `{every}` lists all"
     elif "is not running" in lower or "container not found" in lower or "is restarting" in lower:
-        why = "the container is not running, so its files cannot be read. Start it, or read its log"
+        then = "Use --debug-pods to read its volumes" if host.is_pod else "Start it, or read its log"
+        why, printed = f"the container is not running. {then}", ""
     elif status in {126, 127} or "executable file not found" in lower or "no such file or directory" in lower:
-        other = (
-            "a sidecar that mounts the same volumes (POD:CONTAINER)" if host.is_pod else "the directory of its volume"
-        )
+        other = "--debug-pods busybox" if host.is_pod else "--node with the directory of its volume"
         return Missing.of(Reason.NO_SHELL, where, other + quoted(host.program, printed))
     elif "connection to the server" in lower or "unable to connect to the server" in lower:
         why = "the Kubernetes API server does not respond. Try `kubectl cluster-info`"

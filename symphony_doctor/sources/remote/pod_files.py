@@ -12,7 +12,7 @@ from typing import TypeVar
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
-from symphony_doctor.sources.discovery.kubernetes import Kubectl, container_of, mounted_contents, pod_of
+from symphony_doctor.sources.discovery.kubernetes import Kubectl, container_of, get_pod, mounted_contents
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import AccountStreams, Kind, OpenLog, UnreachedError, read_each
 from symphony_doctor.sources.files.reading import too_large
@@ -23,11 +23,14 @@ T = TypeVar("T")
 
 
 class PodFiles(DelegatingFiles):
-    """Reads inside the container, and from the API server once that is impossible."""
+    """Reads inside the container or its ``debug`` pod, and from the API server once that is impossible."""
 
-    def __init__(self, remote: RemoteFiles, host: ContainerHost, kubectl: Kubectl) -> None:
-        super().__init__(remote)
-        self.remote = remote
+    def __init__(
+        self, remote: RemoteFiles, host: ContainerHost, kubectl: Kubectl, debug: RemoteFiles | Missing | None = None
+    ) -> None:
+        self.remote = debug if isinstance(debug, RemoteFiles) else remote
+        super().__init__(self.remote)
+        self._debug_failure = debug if isinstance(debug, Missing) else None
         self._host = host
         self._kubectl = kubectl
         self._falling_back = asyncio.Lock()
@@ -40,32 +43,27 @@ class PodFiles(DelegatingFiles):
             except UnreachedError as error:
                 async with self._falling_back:
                     if self.files is self.remote:
-                        reading = partial(mounted_files, self._host, self._kubectl, error.missing)
-                        found = await run_in_thread(reading, deadline)
-                        if found is None:
-                            raise
-                        self.files = found
+                        missing = self._debug_failure or error.missing
+                        has_shell = error.missing.reason is not Reason.NO_SHELL
+                        reading = partial(contents_without_exec, self._host, self._kubectl, has_shell=has_shell)
+                        contents = await run_in_thread(reading, deadline)
+                        if not contents:
+                            raise UnreachedError(missing) from None
+                        self.files = MountedFiles(contents, missing)
         return await run_in_thread(work, deadline)
 
 
-def mounted_files(host: ContainerHost, kubectl: Kubectl, missing: Missing) -> MountedFiles | None:
-    """Return what a pod has mounted from ConfigMaps and Secrets; ``None`` where that is nothing that can be read.
-
-    ``missing`` is why all other files are unknown.
-    """
-    pod = pod_of(host, kubectl)
+def contents_without_exec(host: ContainerHost, kubectl: Kubectl, *, has_shell: bool) -> dict[str, bytes]:
+    """Return the files from ConfigMaps and Secrets by path, if the pod does not run or has no shell."""
+    pod = get_pod(host, kubectl)
     if pod is None:
-        return None
-    status = pod.status_of(container_of(pod, host.container).name)
-    # a container that ends at once may run for a moment, or still be said to
-    if (
-        status.state.running is not None
-        and status.last_state.terminated is None
-        and missing.reason is not Reason.NO_SHELL
-    ):
-        return None
-    contents = dict(mounted_contents(pod, container_of(pod, host.container), kubectl))
-    return MountedFiles(contents, missing) if contents else None
+        return {}
+    container = container_of(pod, host.container)
+    status = pod.status_of(container.name)
+    # a container that ends at once may run for a moment, or still be reported as running
+    if has_shell and status.state.running is not None and status.last_state.terminated is None:
+        return {}
+    return dict(mounted_contents(pod, container, kubectl))
 
 
 class MountedFiles:

@@ -216,7 +216,8 @@ def test_k8007_absent() -> None:
 
 
 def test_k8007_near_miss_the_names_stay() -> None:
-    """A Deployment whose server names are fixed, and a single instance."""
+    """A Deployment whose server names are fixed, pods that a person has named, and a single instance."""
+    assert silent("K8007", named_by_pod(""))
     assert silent("K8007", pods(each={"workload": "ReplicaSet symphony-5d8"}))
     assert silent("K8007", named_by_pod("ReplicaSet symphony-5d8", 1))
 

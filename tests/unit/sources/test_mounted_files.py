@@ -10,7 +10,7 @@ import pytest
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.sources.discovery.kubernetes import Kubectl
 from symphony_doctor.sources.remote.container_host import ContainerHost
-from symphony_doctor.sources.remote.pod_files import mounted_files
+from symphony_doctor.sources.remote.pod_files import MountedFiles, contents_without_exec
 
 POD = {
     "metadata": {"name": "symphony-0", "namespace": "prod"},
@@ -44,10 +44,10 @@ def test_mounted_files_stand_in_for_a_container_that_ends(
     program.write_text(f'#!/bin/sh\ncat "{tmp_path}/$2"\n')
     program.chmod(0o755)
     missing = Missing.of(Reason.NO_CONNECTION, "k8s://prod/symphony-0")
-    found = mounted_files(HOST, Kubectl(str(program), {"PATH": "/usr/bin:/bin"}), missing)
+    contents = contents_without_exec(HOST, Kubectl(str(program), {"PATH": "/usr/bin:/bin"}), has_shell=True)
     if not is_read:
-        assert found is None
+        assert contents == {}
         return
-    assert found is not None
+    found = MountedFiles(contents, missing)
     assert found.read_file("/etc/symphony/nats.config", 100) == Seen(b"port: 4222\n", "/etc/symphony/nats.config")
     assert found.read_file("/etc/symphony/other", 100) is missing

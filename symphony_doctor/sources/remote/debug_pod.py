@@ -1,0 +1,127 @@
+"""``--debug-pods``: a temporary pod that mounts, read-only, the volumes of a pod that does not run or has no shell.
+
+An ephemeral container of ``kubectl debug`` cannot mount a ``subPath``, and stays in the specification of its pod.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from symphony_doctor.formats.services.kubernetes_objects import PodObject
+from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.kubernetes import READABLE_VOLUMES, Pod
+from symphony_doctor.sources.deadline import Deadline, run_in_thread
+from symphony_doctor.sources.discovery.kubernetes import Kubectl, container_of, get_pod
+from symphony_doctor.sources.remote.container_host import ContainerHost, pod_host
+from symphony_doctor.sources.remote.files import RemoteFiles
+from symphony_doctor.sources.remote.script import Status
+from symphony_doctor.sources.remote.session import RemoteSession
+
+_POLL_SECONDS: Final = 0.5
+_ELSEWHERE: Final = Status("x", readable=False)
+
+
+class DebugPod:
+    """The temporary pod for one node. ``files`` are ``None`` if the node needs none, or why it did not start."""
+
+    def __init__(self, host: ContainerHost, directory: Path, kubectl: Kubectl) -> None:
+        self.files: VolumeFiles | Missing | None = None
+        self._host = host
+        self._directory = directory
+        self._kubectl = kubectl
+        self._place = f"{host.url}{directory}"
+        self._own = pod_host(host.namespace, f"{host.host[:48].rstrip('.-')}-debug-{secrets.token_hex(3)}")
+        self._creation: asyncio.Task[bytes | Missing] | None = None
+
+    async def update(self, image: str, deadline: Deadline) -> None:
+        """Start the pod if the node needs it now, and delete it if not. An empty ``image`` is that of the node."""
+        try:
+            pod = await run_in_thread(self._unreadable_pod, deadline)
+            if pod is not None and isinstance(self.files, VolumeFiles) and self.files.lost is None:
+                self.files.forget()
+                return
+            await self.close()
+            if pod is not None:
+                self.files = await self._start(pod, image, deadline)
+        except TimeoutError:
+            await self.close()
+            self.files = self._failure(f"it did not start within {deadline.seconds:g} s. Check `kubectl get events`")
+
+    async def close(self) -> None:
+        """Delete the pod, also if its creation was interrupted."""
+        files, creation, self.files, self._creation = self.files, self._creation, None, None
+        if isinstance(files, VolumeFiles):
+            await files.close()
+        if creation is not None:
+            await creation
+            # it writes nothing, so nothing needs to wait for its end
+            await self._run("delete", "pod", self._own.host, "--force", "--ignore-not-found", "--wait=false")
+
+    def _unreadable_pod(self) -> PodObject | None:
+        pod = get_pod(self._host, self._kubectl)
+        return pod if pod and isinstance(self._kubectl.run(*self._host.words[1:], "sh", "-c", ":"), Missing) else None
+
+    async def _start(self, pod: PodObject, image: str, deadline: Deadline) -> VolumeFiles | Missing:
+        container = container_of(pod, self._host.container)
+        described = pod.described(container)
+        image = image or described.image
+        manifest = pod.debug_manifest(container, image)
+        if not manifest or not described.machine:
+            return self._failure("the pod is not scheduled, or has no volume that a second pod can mount")
+        creating = self._run("run", self._own.host, f"--image={image}", f"--overrides={manifest}")
+        self._creation = asyncio.create_task(creating)
+        if isinstance(refusal := await asyncio.shield(self._creation), Missing):
+            return refusal if refusal.reason is Reason.KUBERNETES_PERMISSION else self._failure(refusal.detail)
+        while True:
+            own = await run_in_thread(lambda: get_pod(self._own, self._kubectl), deadline)
+            if own is not None:
+                state = own.described(own.spec.containers[0])
+                if own.status.phase == "Running" and not state.waiting:
+                    session = RemoteSession(self._own, self._place, self._kubectl.environment)
+                    return VolumeFiles(session, self._directory, self._place, described)
+                if why := state.waiting:
+                    return self._failure(
+                        f"{why}. Use --debug-pods IMAGE with an image that has a shell, such as busybox"
+                    )
+            await asyncio.sleep(_POLL_SECONDS)
+
+    async def _run(self, *arguments: str) -> bytes | Missing:
+        return await asyncio.to_thread(self._kubectl.run, *arguments, "--namespace", self._host.namespace)
+
+    def _failure(self, why: str) -> Missing:
+        return Missing.of(Reason.NO_CONNECTION, self._place, f"cannot start a debug pod: {why}")
+
+
+class VolumeFiles(RemoteFiles):
+    """The files in a debug pod. Outside the shared volumes they are unknown, because the node has other ones there."""
+
+    def __init__(self, session: RemoteSession, directory: Path, where: str, pod: Pod) -> None:
+        super().__init__(session, directory, where)
+        self._pod = pod
+
+    def exists(self, path: Path | str) -> bool:
+        """Return false only for a path that is known to be absent."""
+        return self._status_of(path) is _ELSEWHERE or super().exists(path)
+
+    def _status(self, verb: str, key: str) -> Status | None:
+        status = super()._status(verb, key)
+        if status is None:
+            return None
+        # a link can lead out of its volume
+        path = (self._real(key) or key) if status.link or status.kind in "nl" else key
+        mount = self._pod.mount(path)
+        is_parent = verb == "P" and any(PurePosixPath(each.path).is_relative_to(path) for each in self._pod.mounts)
+        is_shared = mount is not None and mount.kind in READABLE_VOLUMES
+        return status if is_shared or (is_parent and status.kind == "d") else _ELSEWHERE
+
+    def _refuse_no_directory(self) -> None:
+        """Accept any directory: it can be in the image of the node."""
+
+    def _failure(self, status: Status, where: str, expected: str) -> Missing:
+        if status is not _ELSEWHERE:
+            return super()._failure(status, where, expected)
+        why = "is not on a volume that a debug pod can mount. Use --node with a sidecar (POD:CONTAINER)"
+        return Missing.of(Reason.NOT_READ, where, why)
