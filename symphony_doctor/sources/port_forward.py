@@ -138,7 +138,8 @@ async def _forward(
         listening = await hosts.remote(node, host).listening_ports(deadline)
     except UnreachedError as error:
         if pod is not None and pod.waiting:
-            return Missing.of(Reason.NO_CONNECTION, f"pod {pod.name}", pod.waiting)
+            # nothing listens in a container that does not run
+            return () if configured else Missing.of(Reason.NO_CONNECTION, f"pod {pod.name}", pod.waiting)
         if pod is None or not configured:
             return error.missing
         # a connection to a closed port ends kubectl with all its ports, and only a shell can list the open ones

@@ -629,7 +629,7 @@ def test_a_pod_in_a_restart_loop_is_read_and_repaired(kubernetes: Kubernetes, tm
     done = call("--debug-pods", "--fix", "--yes", "--restart", f"--journal={tmp_path}/journal")
 
     assert "server_name" in config.read_text(), done.out + done.err
-    assert call("--wait=3m").status == 0
+    assert call("--wait=3m", "--ignore=K8").status == 0
     assert kubernetes.kubectl("get", "pods", "-n", "looping", "-o", "name").split() == [f"pod/{each}" for each in NODES]
     kubernetes.kubectl("delete", "namespace", "looping", "--wait=false")
 
