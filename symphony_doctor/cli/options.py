@@ -135,6 +135,7 @@ OPTIONS = (
         "--offline", is_flag=True, help="Do not use the network, except to read nodes on other hosts and in containers."
     ),
     click.option("--timeout", type=DURATION, default=5.0, metavar="S", help="Timeout for each node.  [default: 5s]"),
+    click.option("--gentle", is_flag=True, help="Pause between requests to spare a busy cluster. Takes longer."),
 )
 
 

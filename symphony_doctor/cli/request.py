@@ -152,6 +152,7 @@ def request_of(
     samples: int = 1,
     interval: float = 5.0,
     debug_pods: str | None = None,
+    gentle: bool = False,
 ) -> Request:
     """Return what the options ask for; raise ``UsageError`` or ``InputError``."""
     wanted = LoginOptions(servers, creds, nkey, context, tlsca, tlscert, tlskey)
@@ -204,6 +205,7 @@ def request_of(
         uis=() if offline else taken.uis,
         judging=judging,
         debug_image=debug_pods,
+        is_gentle=gentle and not offline,
     )
 
 

@@ -31,6 +31,7 @@ from symphony_doctor.sources.observation import (
     NodeFiles,
     Observation,
 )
+from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.process_pressure import (
     NO_PROCESS,
     ProcessPressure,
@@ -145,7 +146,9 @@ async def collect(
     rest: list[Observation] = [*given, *balancers, *_claims(request)]
     if not request.network:
         return [*await _with_states(files, nodes, hosts, request), *rest]
-    reading = Reading(read_token, read_config, fingerprint, request.record, request.control)
+    reading = Reading(
+        read_token, read_config, fingerprint, request.record, request.control, Pacer(is_gentle=request.is_gentle)
+    )
     if any(map(_is_pod, nodes)):
         from symphony_doctor.sources.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
 

@@ -88,13 +88,14 @@ P = ParamSpec("P")
 
 
 class Deadline(Struct, frozen=True):
-    """A point in time (``time.monotonic`` seconds) by which an answer must be there.
+    """A point in time (seconds of ``clock``) by which an answer must be there.
 
     ``seconds`` is how long that was when it was set, for messages; 0 where it was set as a point in time.
     """
 
     at: float
     seconds: float = 0.0
+    clock: Callable[[], float] = time.monotonic
 
     @classmethod
     def after(cls, seconds: float) -> Deadline:
@@ -104,7 +105,7 @@ class Deadline(Struct, frozen=True):
     @property
     def remaining(self) -> float:
         """Return the seconds left, never negative."""
-        return max(0.0, self.at - time.monotonic())
+        return max(0.0, self.at - self.clock())
 
 
 class _DaemonThreads(ThreadPoolExecutor):

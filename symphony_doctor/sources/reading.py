@@ -9,6 +9,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
+from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.progress import ProgressControl
 
 Record: TypeAlias = Callable[[str, str, bytes], None]
@@ -28,3 +29,4 @@ class Reading(Struct, frozen=True):
     fingerprint: Callable[[str], str]
     record: Record | None = None
     control: ProgressControl = field(default_factory=ProgressControl)
+    pacer: Pacer = field(default_factory=Pacer)

@@ -55,6 +55,8 @@ class Request(Struct, frozen=True):
     control: ProgressControl = field(default_factory=ProgressControl)
     debug_image: str | None = None
     """the image of debug pods; empty for that of each node, ``None`` if none may be started"""
+    is_gentle: bool = False
+    """pause between expensive requests"""
 
     @property
     def is_live(self) -> bool:

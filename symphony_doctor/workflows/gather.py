@@ -49,6 +49,7 @@ async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapsho
         if not request.is_live:
             return before
     earlier, observations = await _earlier(request, known, hosts)
+    began = time.time()
     if observations is None:
         observations = await _settled(request, known, hosts)
     if earlier is not None:
@@ -56,7 +57,8 @@ async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapsho
     _learn(known, observations)
     now = without_secrets(
         Snapshot(
-            observed_at=time.time(),
+            # pauses must not make a new stream look old, or a consumer look idle
+            observed_at=began if request.is_gentle else time.time(),
             network=request.network,
             credentials=request.credentials is not None,
             files=bool(request.directories),

@@ -104,6 +104,8 @@ class _Inquiry:
 
     async def run(self, addresses: tuple[Address, ...]) -> list[Observation]:
         do, seconds = self._reading.control.do, self._seconds
+        # with pauses, the time that is left is unknown
+        seconds = 0.0 if self._reading.pacer.is_gentle else seconds
         reaching = [
             self._tasks.begin(
                 each, do(each.who, "connecting", seconds, partial(self._reach, each), partial(_unreached, each))
@@ -175,7 +177,7 @@ class _Inquiry:
         await asyncio.gather(*(each.aclose() for each in self._open), return_exceptions=True)
 
     async def _reach(self, address: Address) -> _Reached:
-        deadline = Deadline.after(self._seconds)
+        deadline = self._reading.pacer.deadline(self._seconds)
         greeted = await self._greetings.of(address)
         if isinstance(greeted.greeting, Missing):
             return _Reached(greeted, greeted.greeting)
@@ -237,7 +239,7 @@ class _Inquiry:
         return ways
 
     async def _further(self, way: Connection, name: str, server_id: str) -> None:
-        deadline = Deadline.after(self._seconds)
+        deadline = self._reading.pacer.deadline(self._seconds)
         if way.names is not None:
             way.names[server_id] = name
         answers = await self._asking(way, server_id, deadline, lambda heard: self._hear(server_id, heard))

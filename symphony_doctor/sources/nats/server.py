@@ -21,6 +21,7 @@ from symphony_doctor.sources.nats import jsz
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import OWN_NAME, Connection
 from symphony_doctor.sources.observation import ServerAnswers
+from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.reading import Reading
 
 A = TypeVar("A")
@@ -75,7 +76,7 @@ async def ask(
     (server, routes), meta_group, health, clients, jetstream = await asyncio.gather(
         itself(),
         _meta_group(way, server_id, deadline),
-        _health(way, server_id, deadline),
+        _health(way, server_id, reading.pacer, deadline),
         _lost_clients(way, server_id, reading, deadline),
         # last, as a server answers one question after the other, and this is the long one
         _jetstream(way, server_id, reading, deadline, who or f"server {server_id[:8]}"),
@@ -91,9 +92,10 @@ async def ask(
     )
 
 
-async def _health(way: Connection, server_id: str, deadline: Deadline) -> Evidence[Health]:
+async def _health(way: Connection, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[Health]:
     for _ in range(_MOST_HEALTH_CHECKS):
-        found = await way.ask(server_id, "HEALTHZ", answers.Healthz, _itself, deadline, details=True)
+        async with pacer.round("HEALTHZ"):
+            found = await way.ask(server_id, "HEALTHZ", answers.Healthz, _itself, deadline, details=True)
         if isinstance(found, Missing):
             return found
         if answers.was_checked(found.value):
@@ -108,7 +110,8 @@ async def _lost_clients(
         return answers.lost_clients(connz, reading.token, partial(mask, fingerprint=reading.fingerprint), OWN_NAME)
 
     options: dict[str, bool | int | str] = {"state": _CLOSED, "sort": "stop", "limit": MOST_CLOSED}
-    return await way.ask(server_id, "CONNZ", answers.Connz, understand, deadline, is_recorded=False, **options)
+    async with reading.pacer.round("CONNZ"):
+        return await way.ask(server_id, "CONNZ", answers.Connz, understand, deadline, is_recorded=False, **options)
 
 
 _Raftz = dict[str, dict[str, answers.RaftGroup]]
@@ -143,10 +146,11 @@ async def _jetstream(
         number += 1
         of = f" of {max(1, -(-pages.total // PAGE))}" if number > 1 else ""
         with reading.control.telling(who, f"reading JSZ page {number}{of}"):
-            page = await way.ask(
-                server_id, "JSZ", jsz.Jsz, _itself, deadline,
-                accounts=True, streams=True, config=True, raft=True, offset=pages.accounts, limit=PAGE,
-            )  # fmt: skip
+            async with reading.pacer.round(("streams", number)):
+                page = await way.ask(
+                    server_id, "JSZ", jsz.Jsz, _itself, deadline,
+                    accounts=True, streams=True, config=True, raft=True, offset=pages.accounts, limit=PAGE,
+                )  # fmt: skip
         if isinstance(page, Missing):
             if number == 1:
                 return page
@@ -158,10 +162,12 @@ async def _jetstream(
             lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.seconds)
             return Seen(pages.jetstream(), "JSZ", lacking)
         if pages.add(page.value) < PAGE or pages.accounts >= page.value.total > 0:
-            return Seen(await _with_consumers(way, server_id, pages.jetstream(), deadline), "JSZ")
+            return Seen(await _with_consumers(way, server_id, pages.jetstream(), reading, deadline), "JSZ")
 
 
-async def _with_consumers(way: Connection, server_id: str, found: JetStream, deadline: Deadline) -> JetStream:
+async def _with_consumers(
+    way: Connection, server_id: str, found: JetStream, reading: Reading, deadline: Deadline
+) -> JetStream:
     """Ask for the consumers of those pages that have any, as long as they are not too many."""
     counts = Counter[str]()
     for stream in found.streams:
@@ -175,10 +181,11 @@ async def _with_consumers(way: Connection, server_id: str, found: JetStream, dea
             lacking = Missing.of(Reason.NOT_READ, "JSZ", f"has more than {MOST_CONSUMERS:,} consumers")
             continue
         left -= count
-        page = await way.ask(
-            server_id, "JSZ", jsz.JszConsumers, _itself, deadline,
-            accounts=True, streams=True, config=True, consumer=True, offset=offset, limit=PAGE,
-        )  # fmt: skip
+        async with reading.pacer.round(("consumers", offset)):
+            page = await way.ask(
+                server_id, "JSZ", jsz.JszConsumers, _itself, deadline,
+                accounts=True, streams=True, config=True, consumer=True, offset=offset, limit=PAGE,
+            )  # fmt: skip
         if isinstance(page, Missing):
             return replace(found, consumers=tuple(every), consumers_lacking=page)
         every += jsz.consumers(page.value)

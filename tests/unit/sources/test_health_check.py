@@ -12,6 +12,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.model.server import Health
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import server as server_questions
+from symphony_doctor.sources.pacing import Pacer
 
 BUSY = "failed to be ready for connections after 1ms: "
 STARTING = "failed to be ready for connections after 1ms: leafnode, websocket, server"
@@ -32,7 +33,7 @@ def ask(*errors: str) -> tuple[Evidence[Health], int]:
             return Seen(understand(msgspec.convert(told, answer)), "HEALTHZ")
 
     way: Any = Server()
-    found = asyncio.run(server_questions._health(way, "N1", Deadline.after(5)))
+    found = asyncio.run(server_questions._health(way, "N1", Pacer(), Deadline.after(5)))
     return found, len(asked)
 
 

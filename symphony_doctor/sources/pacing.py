@@ -1,0 +1,71 @@
+"""``--gentle``: expensive requests in rounds, with pauses in which the servers work only for their clients.
+
+All servers get the same request in the same round, so their responses still describe the same moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Hashable
+from contextlib import asynccontextmanager
+from typing import Final
+
+from symphony_doctor.sources.deadline import Deadline
+
+_PAUSE_FACTOR: Final = 200
+"""A pause is so many times as long as the round before it."""
+
+_SHORTEST_PAUSE: Final = 0.75
+"""Seconds. Servers that are found through routes join the first round meanwhile."""
+
+_LONGEST_PAUSE: Final = 10.0
+
+
+class Pacer:
+    """The rounds of one diagnosis. Unless it ``is_gentle``, no request waits."""
+
+    def __init__(self, *, is_gentle: bool = False) -> None:
+        self.is_gentle = is_gentle
+        self._rounds: dict[Hashable, asyncio.Event] = {}
+        self._queue = asyncio.Lock()
+        self._next_at = 0.0
+        self._paused_seconds = 0.0
+        self._paused_at: float | None = None
+
+    def deadline(self, seconds: float) -> Deadline:
+        """Return a deadline for which pauses do not count."""
+        return Deadline(self._clock() + seconds, seconds, self._clock)
+
+    @asynccontextmanager
+    async def round(self, request: Hashable) -> AsyncIterator[None]:
+        """Run the block in the next round of ``request``. A server that hangs does not delay later rounds."""
+        if self.is_gentle:
+            await (self._rounds[request].wait() if request in self._rounds else self._open(request))
+        began = time.monotonic()
+        yield
+        self._delay(min(_LONGEST_PAUSE, _PAUSE_FACTOR * (time.monotonic() - began)))
+
+    async def _open(self, request: Hashable) -> None:
+        self._rounds[request] = asyncio.Event()
+        try:
+            async with self._queue:
+                await self._pause()
+        finally:
+            self._rounds.pop(request).set()
+
+    async def _pause(self) -> None:
+        self._paused_at = began = time.monotonic()
+        self._delay(_SHORTEST_PAUSE)
+        try:
+            while (left := self._next_at - time.monotonic()) > 0:  # noqa: ASYNC110 - each response can extend it
+                await asyncio.sleep(left)
+        finally:
+            self._paused_at = None
+            self._paused_seconds += time.monotonic() - began
+
+    def _delay(self, seconds: float) -> None:
+        self._next_at = max(self._next_at, time.monotonic() + seconds)
+
+    def _clock(self) -> float:
+        return (self._paused_at or time.monotonic()) - self._paused_seconds
