@@ -13,7 +13,7 @@ from typing import Final
 
 from symphony_doctor.sources.deadline import Deadline
 
-_PAUSE_FACTOR: Final = 200
+_PAUSE_FACTOR: Final = 300
 """A pause is so many times as long as the round before it."""
 
 _SHORTEST_PAUSE: Final = 0.75
