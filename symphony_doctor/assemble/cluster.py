@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from itertools import groupby
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import TypeAlias, TypeVar
 
 from symphony_doctor.model.accounts import Account
@@ -81,11 +81,11 @@ def _found(nodes: tuple[Node, ...]) -> Iterator[_Found]:
     """Give what nodes have of each stream, by account and name, one after the other: there may be very many."""
     return merge(
         *(
-            _in_order(names, there, lambda each: (each.account, each.config.name))
+            _in_order(names, there, attrgetter("account", "config.name"))
             for names, there in _alike((node.name, node.streams) for node in nodes)
         ),
         *(
-            _in_order(names, there, lambda each: (each.account, each.name))
+            _in_order(names, there, attrgetter("account", "name"))
             for names, there in _alike((node.name, node.stream_directories) for node in nodes)
         ),
         key=itemgetter(0),
@@ -118,10 +118,10 @@ def _streams(nodes: tuple[Node, ...], account_names: dict[str, str]) -> tuple[St
         first = held[0][1]
         live = [(names, stream, stream.state) for names, stream in held if stream.state is not None]
         # of its members one at least would list it: it was deleted while the nodes that still hold it were down
-        silent = len(nodes) - len(telling) + sum(key[0] not in accounts for accounts in told.values())
-        listable = telling and silent < first.config.num_replicas
-        if listable and not live and telling.isdisjoint(directories):
-            continue
+        if telling and not live and telling.isdisjoint(directories):
+            silent = len(nodes) - len(telling) + sum(key[0] not in accounts for accounts in told.values())
+            if silent < first.config.num_replicas:
+                continue
         by_leader = next((each for each in live if each[2].leader in map(server_names.get, each[0])), None)
         leaders = tuple(sorted({state.leader for _, _, state in live if state.leader}))
         _, chosen, state = by_leader or (live[0] if live else ((), first, None))

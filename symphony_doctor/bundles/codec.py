@@ -16,7 +16,7 @@ import types
 from collections.abc import Callable
 from enum import Enum
 from functools import cache
-from typing import Any, Union, cast, get_args, get_origin, get_type_hints
+from typing import Any, Union, cast, get_args, get_origin
 
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
@@ -297,12 +297,9 @@ def _default(field: FieldInfo) -> object:
 
 def _struct(kind: object) -> Codec:
     made = _class(kind)
-    hints = get_type_hints(made)
     # the parameters of a generic class stand for whole fields, as in Seen[str]
     given = dict(zip(getattr(made, "__parameters__", ()), get_args(kind), strict=True))
-    parts = [
-        (field.name, codec(given.get(hints[field.name], hints[field.name])), _default(field)) for field in fields(made)
-    ]
+    parts = [(field.name, codec(given.get(field.type, field.type)), _default(field)) for field in fields(made)]
     inners = {name: inner for name, inner, _ in parts}
     required = frozenset(name for name, _, default in parts if default is NODEFAULT)
 

@@ -16,12 +16,12 @@ from symphony_doctor.cli.request import EVIDENCE, request_of
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, print_document, write_clean
 from symphony_doctor.errors import DoctorError, InputError, UsageError
-from symphony_doctor.formats.inventory import NAME
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.reports.inventory_text import Entry, Table
 from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.inventory_file import NAME
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request

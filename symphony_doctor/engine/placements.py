@@ -98,8 +98,14 @@ class _Places:
     def _by_lists(self, stream: Stream) -> tuple[Copy, ...]:
         everywhere = stream.config.num_replicas >= self._cluster.size
         # of thousands that no leader was asked for, nearly all lie alike
-        unseen = tuple(node for node, accounts in self._unlisted.items() if stream.account in accounts)
-        untold = tuple(node for node, accounts in self._told.items() if stream.account not in accounts)
+        unseen = (
+            tuple(node for node, accounts in self._unlisted.items() if stream.account in accounts)
+            if self._unlisted
+            else ()
+        )
+        untold = (
+            tuple(node for node, accounts in self._told.items() if stream.account not in accounts) if self._told else ()
+        )
         lists = (stream.leaders, stream.listed_by, stream.directories, unseen, untold)
         alike = (everywhere, stream.config.is_file, *lists)
         if alike not in self._alike:

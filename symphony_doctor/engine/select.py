@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterable
 
 from symphony_doctor.errors import UnknownCode, UsageError
@@ -38,6 +37,8 @@ def _matching(checks: tuple[Check, ...], patterns: Iterable[str]) -> set[str]:
 
 def _near(text: str, checks: Iterable[Check]) -> str | None:
     """Return the code or the name of a rule that may have been meant."""
+    import difflib  # noqa: PLC0415 - only after a typing error
+
     known = [word for rule in checks for word in (rule.code, rule.name)]
     for written in (text.upper(), text):
         found = difflib.get_close_matches(written, known, len(known))

@@ -18,9 +18,6 @@ from msgspec import Meta, Struct
 from symphony_doctor.formats.position import Position
 from symphony_doctor.formats.toml_places import Toml, TomlPath, read_toml
 
-NAME: Final = "symphony-doctor.toml"
-
-
 Text = Annotated[str, Meta(min_length=1)]
 Number = Annotated[float, Meta(ge=0, le=1e15)]
 
@@ -131,7 +128,7 @@ def schema() -> dict[str, Any]:
     made: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(msgspec.json.schema(Inventory)))
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
-        "title": NAME,
+        "title": "symphony-doctor.toml",
         "description": "Inventory of symphony-doctor; see docs/inventory.md.",
         **made,
     }

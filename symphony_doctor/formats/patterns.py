@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from typing import Final, cast
+from typing import AnyStr, Final, cast
 
 
-def lazy_pattern(text: str, flags: int = 0) -> re.Pattern[str]:
+def lazy_pattern(text: AnyStr, flags: int = 0) -> re.Pattern[AnyStr]:
     """Return a pattern that is compiled at its first use: most runs need few of hundreds."""
-    return cast("re.Pattern[str]", _Pattern(text, flags))
+    return cast("re.Pattern[AnyStr]", _Pattern(text, flags))
 
 
 _METHODS: Final = ("search", "match", "fullmatch", "finditer", "findall", "sub", "subn", "split", "groupindex")
@@ -17,7 +17,7 @@ _METHODS: Final = ("search", "match", "fullmatch", "finditer", "findall", "sub",
 class _Pattern:
     """A pattern until its first use; from then on it has the methods of the compiled one."""
 
-    def __init__(self, text: str, flags: int) -> None:
+    def __init__(self, text: str | bytes, flags: int) -> None:
         self.pattern = text
         self.flags = flags
 

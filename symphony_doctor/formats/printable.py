@@ -5,14 +5,16 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from symphony_doctor.formats.patterns import lazy_pattern
+
 # Escape sequences of terminals as wholes: CSI, OSC and the like up to their end, two-character ones.
-_SEQUENCE: Final = re.compile(
+_SEQUENCE: Final = lazy_pattern(
     r"(?:\x1b\[|\x9b)[0-?]*[ -/]*[@-~]"
     r"|\x1b[\]PX^_][^\x07\x1b\x9c\n]*(?:\x07|\x1b\\|\x9c)?"
     r"|\x1b[ -/]*[0-~]"
 )
 # Other controls, and what reorders or hides text (bidirectional, zero width), except tab and line feed.
-_CONTROL: Final = re.compile(
+_CONTROL: Final = lazy_pattern(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f\xad\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ud800-\udfff]"
 )
 

@@ -114,7 +114,7 @@ class Placement(Struct, frozen=True, gc=False):
         return (
             self.has_leader is False
             or bool(self.elsewhere or self.unplaced)
-            or any(copy.state in FAULTY for copy in self.copies)
+            or not FAULTY.isdisjoint([copy.state for copy in self.copies])
         )
 
 

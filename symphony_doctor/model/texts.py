@@ -27,6 +27,9 @@ _ORDERS: Final[Mapping[type, Callable[[Any], Any]]] = {
 }
 """The orders that lists of thousands have, by which what is alike can be written together."""
 
+_SCALARS: Final = frozenset({int, float, bool, type(None)})
+"""Most values: a lookup excludes them faster than ``isinstance`` with the metaclass of ``Struct``."""
+
 
 def with_texts(value: T, change: Callable[[str], str]) -> T:
     """Return evidence with every text in it changed; enumerations and numbers stay."""
@@ -99,6 +102,6 @@ def texts_in(value: object) -> tuple[str, ...]:
             if id(each) not in done:
                 done.add(id(each))
                 rest.extend(each)
-        elif isinstance(each, Struct):
+        elif kind not in _SCALARS and isinstance(each, Struct):
             rest.extend(astuple(each))
     return tuple(found)

@@ -12,6 +12,7 @@ from urllib.parse import quote, quote_plus
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.find import SecretKind, is_run, runs
 
@@ -61,42 +62,42 @@ _CLASSES: Final = 3
 
 _PART: Final = r"(?:[a-z]+|[A-Z]{2,}|[A-Z][a-z]*(?:[A-Z][a-z]{2,})*)"
 # Words, and numbers, also those of a time or an address.
-_WORD: Final = re.compile(rf"{_PART}(?:[-_. /]{_PART})*[-_.]?\d{{0,4}}!?|-?\d+(?:[.:/-]\d+)*")
+_WORD: Final = lazy_pattern(rf"{_PART}(?:[-_. /]{_PART})*[-_.]?\d{{0,4}}!?|-?\d+(?:[.:/-]\d+)*")
 _WORD_LENGTH: Final = 24
 # A host with its domain, also in a URL or behind a mailbox, and addresses of IPv6.
-_PLACE: Final = re.compile(
+_PLACE: Final = lazy_pattern(
     r"(?:[a-z]+://)?(?:[a-z.]+@)?(?:[a-z0-9][a-z0-9-]*\.)+"
     r"(?:[a-z]{2,3}|cloud|corp|example|home|info|internal|invalid|local|localdomain|test)(?::\d{1,5})?(?:/[a-z-]*)*"
     r"|\[?[0-9a-f]{0,4}(?::[0-9a-f]{0,4}){2,7}\]?(?::\d{1,5})?"
 )
 _PLACE_LENGTH: Final = 64
-_LINE: Final = re.compile(r"[A-Za-z0-9+/=_-]{32,}")
+_LINE: Final = lazy_pattern(r"[A-Za-z0-9+/=_-]{32,}")
 
-_BEFORE: Final = re.compile(
+_BEFORE: Final = lazy_pattern(
     rb"(?i:pass(?:word|wd|phrase|code)?|pwd|secret|token|salt|seed|key|credentials?|creds|bearer|basic)"
     rb"""(?:["'\\\]]*\s*[:=]\s*["'\\]*|\s+["'\\]*)$"""
 )
 # Words of sentences such as `token expired`, and names of settings such as `"key": "seed_nodes"`.
-_STATE: Final = re.compile(
+_STATE: Final = lazy_pattern(
     rb"(?i:accepted|and|are|changed|empty|enabled|disabled|expired|expires|expiry|failed|failure|file|for|found|from|has"
     rb"|in|incorrect|invalid|is|length|mismatch|missing|must|not|of|on|or|refused|rejected|required|revoked|unknown"
     rb"|unset|updated|valid|was|with|wrong)|[a-z]{2,}(?:_[a-z]{2,})+"
 )
-_BEFORE_A_STATE: Final = re.compile(
+_BEFORE_A_STATE: Final = lazy_pattern(
     rb"(?i:pass(?:word|wd|phrase|code)?|pwd|secret|token|salt|seed|key|credentials?|creds)"
     rb"""(?:["'\\\]]*\s*=\s*["'\\]*)$"""
     rb"""|(?i:pass(?:word|wd|phrase|code)?|pwd|secret)["'\\\]]*\s*:\s*["'\\]+$"""
     rb"""|--?[a-z-]{0,24}(?i:pass(?:word|wd|phrase|code)?|pwd|secret|token|creds)\s+["'\\]*$"""
 )
-_IN_URL: Final = re.compile(rb"""://(?:[^\s:/@"']*:)?$""")
+_IN_URL: Final = lazy_pattern(rb"""://(?:[^\s:/@"']*:)?$""")
 _CONTEXT: Final = 96
 _IN_PART: Final = frozenset({"piece", "hex", "base64"})
 """Forms that leave out the ends of a secret: what stands around them is more of it."""
 _RUN: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/_-="
 _MOST_AROUND: Final = 8192
-_IN_WORD: Final = re.compile(rb"\w")
+_IN_WORD: Final = lazy_pattern(rb"\w")
 _CONSTANTS: Final = frozenset({b"true", b"false", b"null"})
-_MASKED: Final = re.compile(secret_values.FINGERPRINT.pattern.encode())
+_MASKED: Final = lazy_pattern(secret_values.FINGERPRINT.pattern.encode())
 
 
 def is_ordinary(secret: str) -> bool:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Any, Final, TypeVar
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.document_texts import Form, change_texts
 from symphony_doctor.formats.secrets.find import SecretKind
@@ -36,10 +37,10 @@ _MOST_NAMES: Final = 100
 """Names that look like an assignment and are shown: nobody has more by chance, and the others are masked."""
 _APART: Final = 0xF0000
 """The first character for private use that stands for such a name while a text is searched."""
-_PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9._~+/:=@$-]{3,255}")
+_PLAIN_NAME: Final = lazy_pattern(r"[A-Za-z0-9._~+/:=@$-]{3,255}")
 _ENDS: Final = r"""(?=[.:]?(?:[\s"'<>,;()\[\]{}\\]|$)|\.[*>])"""
-_PLACE: Final = re.compile(r"/?[A-Za-z]{0,24}\d{0,5}[a-z]?(?:[-_./:][A-Za-z]{0,24}\d{0,5}[a-z]?){0,16}")
-_ESCAPED: Final = re.compile(r"""(?<![^\s"'<>])[^\s"'<>%]*%[^\s"'<>]*""")
+_PLACE: Final = lazy_pattern(r"/?[A-Za-z]{0,24}\d{0,5}[a-z]?(?:[-_./:][A-Za-z]{0,24}\d{0,5}[a-z]?){0,16}")
+_ESCAPED: Final = lazy_pattern(r"""(?<![^\s"'<>])[^\s"'<>%]*%[^\s"'<>]*""")
 
 
 class Secrets:

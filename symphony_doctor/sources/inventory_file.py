@@ -14,9 +14,10 @@ from pathlib import Path
 from msgspec import Struct
 
 from symphony_doctor.errors import InputError
-from symphony_doctor.formats.inventory import NAME
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.sources.files.reading import read_file
+
+NAME = "symphony-doctor.toml"
 
 _LIMIT = 1024 * 1024
 

@@ -7,7 +7,6 @@ about routes), and after a silence.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from heapq import merge
 from operator import itemgetter
@@ -18,6 +17,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, Line, last_time, owner_of, read_line
 from symphony_doctor.formats.logs.messages import LineKind, Statement, finder, loading_marks, read_message, route_marks
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind
 
 SILENCE: Final = 300.0
@@ -70,7 +70,7 @@ _COMPLAINTS: Final = {
     LineKind.UNSUPPORTED: LogKind.UNSUPPORTED,
 }
 _ENDED_BY_QUORUM: Final = frozenset({LogKind.QUORUM, LogKind.BUCKET})
-_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
+_CONTROL: Final = lazy_pattern(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
 
 
 _NO_LINE: Final = Line("", "", None, "")

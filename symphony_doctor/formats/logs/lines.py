@@ -17,6 +17,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
+
 MAX_LINE: Final = 64 * 1024
 """Bytes of one line; the rest of a longer one is not looked at."""
 
@@ -37,8 +39,8 @@ class Clock(Struct, frozen=True):
     written_at: float = 0.0
 
 
-_COLOUR: Final = re.compile(r"\x1b\[[0-9;]*m")
-_PREFIX: Final = re.compile(
+_COLOUR: Final = lazy_pattern(r"\x1b\[[0-9;]*m")
+_PREFIX: Final = lazy_pattern(
     # docker compose logs, docker service logs
     r"(?P<service>[A-Za-z0-9][\w.-]{0,200}?)(?:\.[a-z0-9]{10,30}(?=@))?(?:@(?P<host>[\w.-]{1,253}))? *\| "
     # kubectl logs --prefix
@@ -49,34 +51,36 @@ _PREFIX: Final = re.compile(
     # grep and tail with the name of the file, ansible, pssh: any one word before a line of the server
     r"|(?P<label>(?!\d{4}-|\[\d)[^\s{]{1,250}?):? ?(?=\[\d{1,7}\] \d{4}/\d\d/\d\d |\d{4}/\d\d/\d\d \d\d:)"
 )
-_HEADING: Final = re.compile(rb"\s*(?:==> (\S{1,250}) <==|(\S{1,250}) \| [A-Z]{2,20}!? \| rc=\d{1,5} >>)\s*")
+_HEADING: Final = lazy_pattern(rb"\s*(?:==> (\S{1,250}) <==|(\S{1,250}) \| [A-Z]{2,20}!? \| rc=\d{1,5} >>)\s*")
 """What tail writes before the lines of each file, and ansible before those of each host."""
-_SYSLOG: Final = re.compile(r"([A-Z][a-z]{2}) +(\d{1,2}) (\d\d):(\d\d):(\d\d)(?:\.\d{1,9})? (\S{1,255}) [^\s:]{1,80}: ")
-_PAIRS: Final = re.compile(r"(?:time|ts|level|host|hostname)=")
-_PAIR_HOST: Final = re.compile(r"\bhost(?:name)?=\"?([\w.-]{1,253})")
+_SYSLOG: Final = lazy_pattern(
+    r"([A-Z][a-z]{2}) +(\d{1,2}) (\d\d):(\d\d):(\d\d)(?:\.\d{1,9})? (\S{1,255}) [^\s:]{1,80}: "
+)
+_PAIRS: Final = lazy_pattern(r"(?:time|ts|level|host|hostname)=")
+_PAIR_HOST: Final = lazy_pattern(r"\bhost(?:name)?=\"?([\w.-]{1,253})")
 _LEVELS: Final = r"(?!(?i:trace|debug|info|inf|notice|warn|warning|wrn|error|err|fatal|std(?:out|err))\b)"
-_ISO_SYSLOG: Final = re.compile(
+_ISO_SYSLOG: Final = lazy_pattern(
     rf"(?:[A-Z][a-z]{{2}} )?\d{{4}}-\d\d-\d\d[T ][\d:.,]{{8,18}}(?: ?(?:Z|[A-Z]{{3,5}}|[+-]\d\d:?\d\d))? "
     rf"{_LEVELS}(?P<host>[\w.-]{{1,253}}) [^\s:\[]{{1,80}}(?:\[\d+\])?: "
 )
-_NUMBERED_SYSLOG: Final = re.compile(
+_NUMBERED_SYSLOG: Final = lazy_pattern(
     r"<\d{1,3}>1 (?:\S{1,40}) (?P<host>[\w.-]{1,253}) \S{1,48} \S{1,128} \S{1,32} (?:-|(?:\[[^\]]{0,500}\])+) ?"
 )
 """The format of RFC 5424."""
-_EPOCH: Final = re.compile(
+_EPOCH: Final = lazy_pattern(
     r"\[?(\d{10}(?:\.\d{1,9})?|\d{13}|\d{16}|\d{19})\]?:? (?:(?P<host>[\w.-]{1,253}) [^\s:\[]{1,80}\[\d+\]: )?"
 )
 _MONTHS: Final = {
     name: at + 1
     for at, name in enumerate(("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"))
 }
-_TIME: Final = re.compile(
+_TIME: Final = lazy_pattern(
     r"(\d{4})[-/](\d\d)[-/](\d\d)[T ](\d\d):(\d\d):(\d\d)(?:[.,](\d{1,9}))?(?: ?(Z|[+-]\d\d:?\d\d)(?![\d:]))?"
 )
 _TIME_WITHIN: Final = 200
 _A_DAY: Final = 86_400.0
-_MICROSECONDS: Final = re.compile(r"[0-9]{1,18}")
-_NUMBER: Final = re.compile(r"[0-9]{10,19}(?:\.[0-9]{1,9})?")
+_MICROSECONDS: Final = lazy_pattern(r"[0-9]{1,18}")
+_NUMBER: Final = lazy_pattern(r"[0-9]{10,19}(?:\.[0-9]{1,9})?")
 _END: Final = 8 * 1024
 _END_LINES: Final = 50
 

@@ -7,10 +7,10 @@ name of a state, or its key says that it is a message; any other one is masked.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
 
@@ -53,7 +53,7 @@ def _leaves(value: object, path: tuple[str, ...], level: int) -> Iterator[tuple[
         yield path, "false"
 
 
-_STATES: Final = re.compile(
+_STATES: Final = lazy_pattern(
     r"(?i:(?:not |un|dis|re)?(?:ok|healthy|ready|connect(?:ed|ing)|available|reachable|running|started)|down|degraded|"
     r"fail(?:ed|ing|ure)?|error|warn(?:ing)?|critical|offline|closed|start(?:ing|up)|stopp(?:ed|ing)|pending|unknown|"
     r"initiali[sz]ing|time(?:d )?out|refused|lost|missing|bootstrap|maintenance|draining|false|no)"

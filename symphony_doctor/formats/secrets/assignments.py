@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import filterfalse
 from typing import Final
 
 from symphony_doctor.formats.patterns import lazy_pattern
@@ -111,7 +112,7 @@ _UNEXPECTED: Final = lazy_pattern(
 
 
 _PUBLIC_KEY: Final = lazy_pattern(r"(?<![A-Z2-7])[A-Z2-7]{56}(?![A-Z2-7])")
-_IS_PUBLIC_KEY: Final = re.compile(rb"[A-Z2-7]{56}").fullmatch
+_IS_KEY_OR_DIGEST: Final = re.compile(rb"[A-Z2-7]{56}|[0-9a-f]{64}").fullmatch
 _END_OF_KEY: Final = lazy_pattern(r"(?:…|\\u2026)[A-Z2-7]{4}")
 """What is left of a public key that is shortened in the middle."""
 
@@ -158,8 +159,8 @@ _RUN_BEFORE: Final = lazy_pattern(r"[A-Za-z0-9+/]*")
 def _words(text: str) -> Iterator[Place]:
     """Yield where words stand that the names of secrets are made of."""
     raw = text.encode("utf-8", "replace")
-    # the letters of a public key are those of a name by chance alone, and there may be thousands of keys
-    parts = (part for part in set(raw.translate(_ALPHANUMERIC).split()) if not _IS_PUBLIC_KEY(part))
+    # the letters of a public key or a digest form a name only by chance, and there can be thousands
+    parts = filterfalse(_IS_KEY_OR_DIGEST, set(raw.translate(_ALPHANUMERIC).split()))
     every = {each.decode("utf-8", "replace") for each in set(b" ".join(parts).translate(_LETTERS).split())}
     if not text.isascii():
         # other signs than letters have bytes like theirs

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final
 
+from symphony_doctor.formats.patterns import lazy_pattern
+
 
 class Form(Enum):
     """How a document is written: where its texts stand, and how they are escaped."""
@@ -20,14 +22,14 @@ class Form(Enum):
     """HTML and XML"""
 
 
-_QUOTED: Final = re.compile(r'"(?:[^"\\]|\\.)*"', re.DOTALL)
+_QUOTED: Final = lazy_pattern(r'"(?:[^"\\]|\\.)*"', re.DOTALL)
 # Styles and scripts are the doctor's own, and the page names their digests: a changed one would not run.
-_MARKUP: Final = re.compile(
+_MARKUP: Final = lazy_pattern(
     r"(?P<own><(?P<name>style|script)\b[^>]*>.*?</(?P=name)>|<!--.*?-->|<[!?][^>]*>)"
     r"|(?P<tag><[^>]*>)|(?P<text>[^<]+)",
     re.DOTALL | re.IGNORECASE,
 )
-_ATTRIBUTE: Final = re.compile(r'="([^"]*)"')
+_ATTRIBUTE: Final = lazy_pattern(r'="([^"]*)"')
 
 
 def change_texts(document: str, form: Form, change: Callable[[str], str]) -> str:

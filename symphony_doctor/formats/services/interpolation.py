@@ -7,12 +7,13 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets.harmless import is_variable_name
 
 _LONGEST: Final = 16 * 1024
 """Characters of a line; one that is longer sets no variable here."""
 
-_PAIR: Final = re.compile(r"\s*([A-Za-z_][A-Za-z0-9_.]*):\s+(.*)", re.DOTALL)
+_PAIR: Final = lazy_pattern(r"\s*([A-Za-z_][A-Za-z0-9_.]*):\s+(.*)", re.DOTALL)
 
 
 def variables_of(text: str) -> dict[str, str]:
@@ -51,8 +52,8 @@ def _bindings(text: str, *, colons: bool = False) -> Iterator[tuple[str, str | N
             yield from _bindings(f"{pair[1]}={pair[2]}")
 
 
-_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-_SIMPLE = re.compile(r"\$\$|\$(?:([A-Za-z_][A-Za-z0-9_]*)|\{([A-Za-z_][A-Za-z0-9_]*)(:?[-?][^{}]*)?\})")
+_NAME = lazy_pattern(r"[A-Za-z_][A-Za-z0-9_]*")
+_SIMPLE = lazy_pattern(r"\$\$|\$(?:([A-Za-z_][A-Za-z0-9_]*)|\{([A-Za-z_][A-Za-z0-9_]*)(:?[-?][^{}]*)?\})")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
 _DEEPEST = 16
 """Defaults within defaults; people write one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from typing import Final
 
 from msgspec import Struct
@@ -83,7 +84,7 @@ _PLAIN: Final = {state: Cell(state, _MARKS[state], str(state)) for state in Copy
 
 def matrix_of(overview: Overview) -> Matrix:
     """Return a row for each stream, those that lack something first."""
-    states = {copy.state for placement in overview.streams for copy in placement.copies}
+    states = {copy.state for copies in {each.copies for each in overview.streams} for copy in copies}
     streams = len(overview.streams)
     return Matrix(
         nodes=tuple(one_line(node.name) for node in overview.nodes),
@@ -98,15 +99,25 @@ def _shared(streams: Iterable[Placement]) -> Iterator[Row]:
     every = tuple(streams)
     is_each_named = sum(each.is_faulty for each in every) <= _MOST_APART
     alike: dict[object, list[Placement]] = {}
+    # thousands of streams have the same few placements
+    places, cells = cache(_places), cache(_shared_cells)
     for each in every:
         own = each.stream if each.is_faulty and is_each_named else None
-        copies = tuple(map(_place, each.copies))
+        copies = places(each.copies)
         trouble = (each.has_leader, each.elsewhere, each.unplaced)
         place = (own, each.account, each.account_name, each.storage, each.num_replicas, copies, trouble)
         alike.setdefault(place, []).append(each)
     for of in alike.values():
-        cells = tuple(_shared_cell([each.copies[at] for each in of]) for at in range(len(of[0].copies)))
-        yield replace(_row(of[0]), name=", ".join(one_line(each.stream) for each in of), cells=cells, count=len(of))
+        names = ", ".join([one_line(each.stream) for each in of])
+        yield replace(_row(of[0]), name=names, cells=cells(*(each.copies for each in of)), count=len(of))
+
+
+def _places(copies: tuple[Copy, ...]) -> tuple[tuple[CopyState, int], ...]:
+    return tuple(map(_place, copies))
+
+
+def _shared_cells(*streams: tuple[Copy, ...]) -> tuple[Cell, ...]:
+    return tuple(map(_shared_cell, zip(*streams, strict=True)))
 
 
 def _place(copy: Copy) -> tuple[CopyState, int]:

@@ -13,7 +13,6 @@ from rich.cells import cell_len
 
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
-from symphony_doctor.reports._cluster_picture import picture_of
 from symphony_doctor.reports._problems import Problem, Repair, foremost, problems_of, related_words
 from symphony_doctor.reports._summary import (
     Line,
@@ -177,6 +176,8 @@ class _Page:
 
     def nodes(self, report: Report) -> None:
         """Add the table of nodes, and what is wrong with nodes, routes and streams."""
+        from symphony_doctor.reports._cluster_picture import picture_of  # noqa: PLC0415 - only with -v
+
         picture = picture_of(report.overview, report.generated_at, verbose=True)
         several = len(picture.nodes) > 1
         headers = ["node", "state", *(["routes"] if several else [])]

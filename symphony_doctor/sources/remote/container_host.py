@@ -3,27 +3,27 @@
 from __future__ import annotations
 
 import posixpath
-import re
 import shlex
 from pathlib import Path
 from typing import ClassVar, Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Reason
 
 DOCKER: Final = "docker://"
 KUBERNETES: Final = "k8s://"
 
-_CONTAINER: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
-_LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
-_POD: Final = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?")
+_CONTAINER: Final = lazy_pattern(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
+_LABEL: Final = lazy_pattern(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
+_POD: Final = lazy_pattern(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?")
 
 _DOCKER_FORM: Final = "docker://CONTAINER/DIR"
 _KUBERNETES_FORM: Final = "k8s://NAMESPACE/POD[:CONTAINER]/DIR"
 
-_FORBIDDEN: Final = re.compile(
+_FORBIDDEN: Final = lazy_pattern(
     r'cannot (\w+) resource "([a-z/]+)" in API group "[^"]*"(?: in the namespace "([a-z0-9-]+)")?'
 )
 

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.formats.inventory import NAME
-from symphony_doctor.sources.inventory_file import find_inventory
+from symphony_doctor.sources.inventory_file import NAME, find_inventory
 
 
 def put(folder: Path) -> Path:

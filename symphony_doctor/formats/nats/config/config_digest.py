@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import json
-import re
 from datetime import datetime
 from typing import Final
 
 from symphony_doctor.formats.nats.config.tree import Array, Map, Scalar, Unknown, Value
+from symphony_doctor.formats.patterns import lazy_pattern
 
 _LARGEST_FLOAT: Final = 1e15
 """Beyond it, and below ``_SMALLEST_FLOAT``, Go and Python write a number differently."""
 _SMALLEST_FLOAT: Final = 1e-4
-_UNSURE: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffd\ud800-\udfff]")
+_UNSURE: Final = lazy_pattern("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffd\ud800-\udfff]")
 """Characters that versions of Go escape differently."""
-_ESCAPED: Final = re.compile("[<>&\u2028\u2029]")
+_ESCAPED: Final = lazy_pattern("[<>&\u2028\u2029]")
 
 
 class _UnsureError(Exception):

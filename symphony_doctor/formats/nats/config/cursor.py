@@ -8,6 +8,7 @@ from typing import Final, NoReturn
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import FormatError, Position
 
 COMMENT: Final = re.compile(r"(?:#|//)[^\r\n]*")
@@ -15,7 +16,7 @@ WHITE: Final = r"\t-\r \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000
 """What Go takes for white space, inside a character class; Python's ``\\s`` has four control characters more."""
 SPACE: Final = re.compile(f"[{WHITE}]+")
 BLANK: Final = re.compile(r"[ \t]+")
-_BYTE: Final = re.compile("[\udc80-\udcff]")
+_BYTE: Final = lazy_pattern("[\udc80-\udcff]")
 
 
 def decoded(data: bytes) -> str:

@@ -13,16 +13,17 @@ from typing import Final
 
 from symphony_doctor.formats.nats.config.cursor import BLANK, COMMENT, SPACE, WHITE, Cursor, Token
 from symphony_doctor.formats.nats.config.scalars import bare, block, double, number, single
+from symphony_doctor.formats.patterns import lazy_pattern
 
 MOST_LEVELS: Final = 200
 """Levels of nesting that are followed; no server option nests deeper than ten."""
 
-_BLANK_OR_SLASH: Final = re.compile(r"(?:[ \t]|/(?!/))+")
-_BETWEEN_BLOCKS: Final = re.compile(r"(?:[ \t\r\n]|/(?!/))+")
-_QUOTED_KEY: Final = re.compile(r"\"([^\"]*)\"|'([^']*)'")
-_KEY: Final = re.compile(f"[^{WHITE}=:][^{WHITE}=:]*")
-_KEY_AFTER_SLASH: Final = re.compile(f".[^{WHITE}=:]*", re.DOTALL)
-_INCLUDE_VALUE: Final = re.compile(r"'([^']*)'|\"([^\"]*)\"|(?![\[{(\\\d'\"-])([^ \t\r\n;}']*)'?")
+_BLANK_OR_SLASH: Final = lazy_pattern(r"(?:[ \t]|/(?!/))+")
+_BETWEEN_BLOCKS: Final = lazy_pattern(r"(?:[ \t\r\n]|/(?!/))+")
+_QUOTED_KEY: Final = lazy_pattern(r"\"([^\"]*)\"|'([^']*)'")
+_KEY: Final = lazy_pattern(f"[^{WHITE}=:][^{WHITE}=:]*")
+_KEY_AFTER_SLASH: Final = lazy_pattern(f".[^{WHITE}=:]*", re.DOTALL)
+_INCLUDE_VALUE: Final = lazy_pattern(r"'([^']*)'|\"([^\"]*)\"|(?![\[{(\\\d'\"-])([^ \t\r\n;}']*)'?")
 
 
 class Source(Cursor):

@@ -7,15 +7,16 @@ from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 
 from symphony_doctor.formats.nats.config.tree import Array, Map, Scalar, Unknown, Value
+from symphony_doctor.formats.patterns import lazy_pattern
 
 Verdict: TypeAlias = str | None
 """What was expected, ``None`` where the value is right."""
 Kind: TypeAlias = Callable[[Value], Verdict]
 
-_DURATION: Final = re.compile(r"[-+]?(?:0|(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:ns|us|µs|μs|ms|s|m|h))+)")
-_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)")
+_DURATION: Final = lazy_pattern(r"[-+]?(?:0|(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:ns|us|µs|μs|ms|s|m|h))+)")
+_PART: Final = lazy_pattern(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)")
 _SECONDS: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_SIZE: Final = re.compile(r"[-+]?[0-9]+[KMGT]")
+_SIZE: Final = lazy_pattern(r"[-+]?[0-9]+[KMGT]")
 _CONNECTION_TYPES: Final = frozenset(
     {"STANDARD", "WEBSOCKET", "LEAFNODE", "LEAFNODE_WS", "MQTT", "MQTT_WS", "IN_PROCESS"}
 )

@@ -6,21 +6,22 @@ import re
 from typing import Final
 
 from symphony_doctor.formats.nats.config.cursor import Cursor, Token, decoded
+from symphony_doctor.formats.patterns import lazy_pattern
 
-_SINGLE: Final = re.compile(r"'([^']*)'")
-_DOUBLE: Final = re.compile(r'"((?:[^"\\]|\\.)*)"', re.DOTALL)
-_BARE: Final = re.compile(r"(?:\\.|[^ \t\r\n,;\]}'\\])*", re.DOTALL)
-_BLOCK: Final = re.compile(r"\((.*?\n)\)(?=\n|\Z)", re.DOTALL)
-_DATE: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
-_DATE_BEGUN: Final = re.compile(r"\d+-")
-_ADDRESS: Final = re.compile(r"-?\d+\.\d+\.[\d.:-]*")
-_FLOAT: Final = re.compile(r"-?\d+\.\d+")
-_INTEGER: Final = re.compile(r"\d+(?=[ \t\r\n};,]|\Z)")
-_NEGATIVE: Final = re.compile(r"-\d+(?![\dkmgtpeKMGTPE])")
-_SIZE: Final = re.compile(r"-?\d+[kmgtpeKMGTPE][biBI]*")
-_SIZE_ENDS: Final = re.compile(r"[ \t\r\n};,]|\Z")
-_DIGITS: Final = re.compile(r"-?\d+")
-_ESCAPE: Final = re.compile(r"\\(?:x([0-9A-Fa-f]{2})|([tnr\"\\])|(.|\Z))", re.DOTALL)
+_SINGLE: Final = lazy_pattern(r"'([^']*)'")
+_DOUBLE: Final = lazy_pattern(r'"((?:[^"\\]|\\.)*)"', re.DOTALL)
+_BARE: Final = lazy_pattern(r"(?:\\.|[^ \t\r\n,;\]}'\\])*", re.DOTALL)
+_BLOCK: Final = lazy_pattern(r"\((.*?\n)\)(?=\n|\Z)", re.DOTALL)
+_DATE: Final = lazy_pattern(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
+_DATE_BEGUN: Final = lazy_pattern(r"\d+-")
+_ADDRESS: Final = lazy_pattern(r"-?\d+\.\d+\.[\d.:-]*")
+_FLOAT: Final = lazy_pattern(r"-?\d+\.\d+")
+_INTEGER: Final = lazy_pattern(r"\d+(?=[ \t\r\n};,]|\Z)")
+_NEGATIVE: Final = lazy_pattern(r"-\d+(?![\dkmgtpeKMGTPE])")
+_SIZE: Final = lazy_pattern(r"-?\d+[kmgtpeKMGTPE][biBI]*")
+_SIZE_ENDS: Final = lazy_pattern(r"[ \t\r\n};,]|\Z")
+_DIGITS: Final = lazy_pattern(r"-?\d+")
+_ESCAPE: Final = lazy_pattern(r"\\(?:x([0-9A-Fa-f]{2})|([tnr\"\\])|(.|\Z))", re.DOTALL)
 _ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", '"': '"', "\\": "\\"}
 _ALLOWED: Final = r"one of the escapes \xHH, \t, \n, \r, \" or \\"
 _BOOLEANS: Final = frozenset({"true", "false", "yes", "no", "on", "off"})
