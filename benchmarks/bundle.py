@@ -39,6 +39,8 @@ def main(rounds: int, accounts: int, streams: int) -> None:
         commands = {
             "tar": [python, str(HERE / "_tar.py"), str(tree), str(folder / "tar.tar.gz")],
             "bundle collect": collect,
+            # one node of three has findings and skipped checks, so the exit status is not 0
+            "run": ["sh", "-c", '"$@"; [ $? != 2 ]', "sh", collect[0], "run", *collect[3:-2]],
         }
         seconds = alternate(commands, rounds)
         most = memory(collect)
@@ -46,6 +48,7 @@ def main(rounds: int, accounts: int, streams: int) -> None:
     for command, each in seconds.items():
         print(f"  {command:18}{milliseconds(each)}")
     print_ratio("bundle collect / tar", ratios(seconds["bundle collect"], seconds["tar"]), most=MOST_OF_TAR)
+    print(f"  of that, the diagnosis (run / tar): {ratios(seconds['run'], seconds['tar'])[0]:.2f}")
     verdict = "met" if most <= MOST_MEMORY else "MISSED"
     print(f"  memory of bundle collect: {most:.0f} MB, at most {MOST_MEMORY} is the goal: {verdict}")
 
