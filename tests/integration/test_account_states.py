@@ -70,6 +70,16 @@ def test_ac007_fault_all_connections_taken(start: Callable[..., Lab]) -> None:
     assert roots(asyncio.run(report("both"))) == []
 
 
+def test_ac007_near_miss_servers_without_clients(start: Callable[..., Lab]) -> None:
+    """The doctor connects to one server. The others have no client, and do not respond when clients are counted."""
+    lab = start(nodes=3)
+    asyncio.run(allow(lab, "alice", conn=2))
+
+    _, report = Doctor(lab).run_with("--server", lab.nodes[0].client_url, "--creds", str(lab.system_credentials))
+
+    assert [each["status"] for each in report["checks"] if each["code"] == "AC007"] == ["passed"]
+
+
 def test_ac007_fault_all_consumers_taken(start: Callable[..., Lab]) -> None:
     """An account may have two consumers on a stream: the third is refused, and one on another stream is not."""
     lab = start(nodes=1)

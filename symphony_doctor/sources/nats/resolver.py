@@ -71,14 +71,19 @@ async def account_connections(
     seconds: float,
     known: Collection[str] = (),
 ) -> dict[str, tuple[tuple[str, int], ...]]:
-    """Ask how many clients of each account every server has, but for those servers that are ``known``."""
+    """Ask how many clients of each account every server has, but for those servers that are ``known``.
+
+    A server without clients does not respond to this request (events.go, STATZ), so it is not waited for.
+    """
 
     def read(reply: bytes) -> tuple[str, tuple[tuple[str, int], ...]]:
         told = msgspec.json.decode(reply, type=_Statistics)
         accounts = (told.data.account_statz if told.data else ()) or ()
         return told.server.id, tuple(sorted((each.acc, each.conns) for each in accounts))
 
-    return await _ask_all("$SYS.REQ.ACCOUNT.PING.STATZ", read, connections, asked, seconds, known)
+    idle = {key for key, each in asked.items() if isinstance(each.server, Seen) and not each.server.value.connections}
+    found = await _ask_all("$SYS.REQ.ACCOUNT.PING.STATZ", read, connections, asked, seconds, {*known, *idle})
+    return dict.fromkeys(idle.difference(known), ()) | found
 
 
 async def claims_in_use(
