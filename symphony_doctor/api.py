@@ -148,11 +148,6 @@ def check(
 
     def decorate(function: RuleFunction) -> Check:
         text = inspect.getdoc(function) or ""
-        parameters = tuple(
-            Parameter(parameter.name, parameter.default)
-            for parameter in inspect.signature(function).parameters.values()
-            if parameter.kind is inspect.Parameter.KEYWORD_ONLY
-        )
         return Check(
             code=code,
             name=name,
@@ -162,12 +157,23 @@ def check(
             function=function,
             title=text.partition("\n")[0].rstrip("."),
             explanation=text,
-            parameters=parameters,
+            parameters=_thresholds(function),
             transient=transient,
             protects_data=protects_data,
         )
 
     return decorate
+
+
+def _thresholds(function: RuleFunction) -> tuple[Parameter, ...]:
+    """Return the keyword-only arguments of a rule."""
+    if inspect.isfunction(function) and not function.__code__.co_kwonlyargcount and not vars(function):
+        return ()  # as for most rules, and a signature takes longer than the rest of their import
+    return tuple(
+        Parameter(parameter.name, parameter.default)
+        for parameter in inspect.signature(function).parameters.values()
+        if parameter.kind is inspect.Parameter.KEYWORD_ONLY
+    )
 
 
 def known(cluster: Cluster, read: Callable[[Node], Evidence[T]]) -> tuple[dict[str, Seen[T]], tuple[Gap, ...]]:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from symphony_doctor.assemble.aliases import Listener, further_names, own_names
-from symphony_doctor.formats.nats.settings import route_address
+from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 

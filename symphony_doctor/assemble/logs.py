@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.finding import join_names
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from symphony_doctor.model.log import Log
     from symphony_doctor.sources.observation import GivenLog
 
-_REPLICA = re.compile(r"[-_.]\d+$")
+_REPLICA = lazy_pattern(r"[-_.]\d+$")
 
 
 def with_logs(nodes: tuple[Node, ...], given: Iterable[GivenLog]) -> tuple[Node, ...]:

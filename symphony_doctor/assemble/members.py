@@ -31,7 +31,7 @@ from msgspec.structs import replace
 from symphony_doctor.assemble.certificates import evidence_of
 from symphony_doctor.assemble.node_draft import NodeDraft, drafts_from_files, empty_draft
 from symphony_doctor.assemble.scope import Scope
-from symphony_doctor.formats.nats.settings import route_address
+from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen

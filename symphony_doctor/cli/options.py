@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -12,9 +11,10 @@ import click
 from symphony_doctor.cli.completion import complete_directory, complete_file
 from symphony_doctor.cli.inventory import OPTIONS as INVENTORY
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.patterns import lazy_pattern
 
-_DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h)?")
-_SIZE = re.compile(r"(\d{1,12})\s*([kmg]?)(?:i?b)?")
+_DURATION = lazy_pattern(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h)?")
+_SIZE = lazy_pattern(r"(\d{1,12})\s*([kmg]?)(?:i?b)?")
 _BYTES = {"": 1, "k": 1024, "m": 1024**2, "g": 1024**3}
 _SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, None: 1.0}
 

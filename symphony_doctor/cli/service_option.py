@@ -8,9 +8,10 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.remedies.repair_options import DEFAULT_SERVICE
 
-_NAMED: Final = re.compile(r"(?:([\w.-]+)=)?(.*)", re.DOTALL)
+_NAMED: Final = lazy_pattern(r"(?:([\w.-]+)=)?(.*)", re.DOTALL)
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from pathlib import Path
 from typing import Final
@@ -11,8 +10,9 @@ import click
 
 from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.engine.providers import has_only_built_in
+from symphony_doctor.formats.patterns import lazy_pattern
 
-_CODE: Final = re.compile(r"[A-Za-z]+[0-9]+")
+_CODE: Final = lazy_pattern(r"[A-Za-z]+[0-9]+")
 
 CHECKS_DIR = click.option(
     "--checks-dir",

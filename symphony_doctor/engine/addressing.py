@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import posixpath
-import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
@@ -12,6 +11,7 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import EDITOR, Command, command_of, without_sudo
 from symphony_doctor.model.configuration import Setting
@@ -27,10 +27,10 @@ _LOCAL: Final = frozenset({"context", "--help", "--version"})
 
 _LONGEST_VALUE: Final = 60
 
-_NUMBER: Final = re.compile(r"\d+[a-zA-Z]*")
+_NUMBER: Final = lazy_pattern(r"\d+[a-zA-Z]*")
 """What nats-server reads as a number if it is not in quotation marks: 2m is 2,000,000."""
 
-_LINE: Final = re.compile(r":(\d+)(?::\d+)?$")
+_LINE: Final = lazy_pattern(r":(\d+)(?::\d+)?$")
 """The line in a position, which a column can follow."""
 
 _ACTION: Final = "{action}"

@@ -8,7 +8,6 @@ were looked at and rules yielded does not matter.
 from __future__ import annotations
 
 import hashlib
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from typing import TypeAlias
@@ -16,13 +15,14 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from symphony_doctor.engine.run import Outcome
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.check import Because, Check, Same
 from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
 
 DOCS = "docs/rules.md#{}"
 
-_NUMBERS = re.compile(r"(\d+)")
+_NUMBERS = lazy_pattern(r"(\d+)")
 _LONGEST_NUMBER = 20
 
 _Shared: TypeAlias = tuple[Subject | None, str | None, str | None]

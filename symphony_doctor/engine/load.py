@@ -113,9 +113,8 @@ def load_actions(providers: Iterable[Provider], *, deadline: float = DEADLINE) -
 
 
 def _checks_of(module: ModuleType) -> Iterator[Check]:
-    for name, value in sorted(vars(module).items()):
-        if isinstance(value, Check) and not name.startswith("_"):
-            yield value
+    found = {name: value for name, value in vars(module).items() if isinstance(value, Check)}
+    return (found[name] for name in sorted(found) if not name.startswith("_"))
 
 
 def _modules(provider: Provider, deadline: float) -> Iterator[ModuleType | LoadFailure]:

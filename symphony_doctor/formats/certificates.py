@@ -6,6 +6,7 @@ import hashlib
 import re
 from typing import TYPE_CHECKING
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import FormatError, Position
 from symphony_doctor.model.certificate import Certificate, Signer
 
@@ -19,7 +20,7 @@ _MOST = 200
 """Names of one certificate that are kept."""
 
 _BEGIN, _END = b"-----BEGIN CERTIFICATE-----", b"-----END CERTIFICATE-----"
-_KEY = re.compile(rb"-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
+_KEY = lazy_pattern(rb"-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
 
 
 def parse_der(der: bytes, where: str) -> Certificate:

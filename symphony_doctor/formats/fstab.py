@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
 from msgspec import Struct
 
-_ESCAPED: Final = re.compile(r"\\([0-7]{3})")
+from symphony_doctor.formats.patterns import lazy_pattern
+
+_ESCAPED: Final = lazy_pattern(r"\\([0-7]{3})")
 
 
 class MountEntry(Struct, frozen=True):

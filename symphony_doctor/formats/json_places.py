@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 from msgspec import Struct, field
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import FormatError, Position
 
 Scalar = str | int | float | bool | None
@@ -25,11 +26,11 @@ MAX_DEPTH: Final = 200
 MAX_VALUES: Final = 50_000
 """Values in a file; more are refused: each has the keys down to it."""
 
-_BLANK: Final = re.compile(r"[ \t\r\n]*")
-_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
+_BLANK: Final = lazy_pattern(r"[ \t\r\n]*")
+_NUMBER: Final = lazy_pattern(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 _NUMBER_LENGTH: Final = 400
 _LITERALS: Final[dict[str, Scalar]] = {"true": True, "false": False, "null": None}
-_WORD: Final = re.compile(r"[A-Za-z]+")
+_WORD: Final = lazy_pattern(r"[A-Za-z]+")
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 
 

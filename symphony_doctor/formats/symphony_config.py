@@ -21,6 +21,7 @@ from symphony_doctor.formats import json_places, symphony_values
 from symphony_doctor.formats.json_places import Index, Leaf, Scalar
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, Reason, decode
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import Position
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
@@ -107,7 +108,7 @@ class SymphonyConfig(Struct, frozen=True):
     byte_order_mark: bool = False
 
 
-_PUBLIC_KEY: Final = re.compile(r"(?<![A-Z2-7])[OAUNCX][A-Z2-7]{55}(?![A-Z2-7])")
+_PUBLIC_KEY: Final = lazy_pattern(r"(?<![A-Z2-7])[OAUNCX][A-Z2-7]{55}(?![A-Z2-7])")
 _NOT_OF_NATS: Final = frozenset((Reason.BAD_HEADER, Reason.NOT_A_JWT, Reason.WRONG_TYPE))
 
 

@@ -7,10 +7,10 @@ only where all groups around it are those of settings: under `passwords` a `host
 
 from __future__ import annotations
 
-import re
 from functools import lru_cache
 from typing import Final
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets.find import sounds_secret
 from symphony_doctor.formats.secrets.harmless import Block, Rule, Shape, is_key_name
 
@@ -121,12 +121,12 @@ _MORE: Final = _words_of("""
 """)
 """Further words that say nothing of a value by themselves."""
 _SENSITIVE: Final = _words_of("key secret token password credentials auth")
-_PIECES: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[^\W_]+")
+_PIECES: Final = lazy_pattern(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[^\W_]+")
 _COUNTED: Final = frozenset({"max", "min", "num", "total", "maximum", "minimum"})
 _SWITCH: Final = frozenset(
     {"is", "has", "use", "enable", "disable", "allow", "private", "public", "skip", "no", "with", "without"}
 )
-_PEOPLE: Final = re.compile(r"(?i:user|login|account|member|people|person|admin)s?$")
+_PEOPLE: Final = lazy_pattern(r"(?i:user|login|account|member|people|person|admin)s?$")
 _LOGIN: Final = _words_of("""
     user username login name email mail id uid key keys password pass pwd pw secret token seed jwt role roles group
     groups hash salt pin type enabled url host port file path

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Final
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.finding import Severity
 
@@ -40,7 +41,7 @@ def ago(at: float, now: float) -> str:
 
 ELLIPSIS: Final = "…"
 
-_CI_COMMAND: Final = re.compile(r"##(?=\[|vso\[|teamcity\[)|(?<![\w:])::(?=[a-z][a-z-]*(?: .*?)?::)")
+_CI_COMMAND: Final = lazy_pattern(r"##(?=\[|vso\[|teamcity\[)|(?<![\w:])::(?=[a-z][a-z-]*(?: .*?)?::)")
 """GitHub and Azure obey ``##[command]`` anywhere in the output, and GitHub ``::command::`` where a line begins."""
 
 _KEY_LENGTH: Final = 24

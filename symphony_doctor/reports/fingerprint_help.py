@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Iterable
 from typing import Final
 
-_FINGERPRINT: Final = re.compile(r"\bsecret:[0-9a-f]{8}\b")
-_PLACE: Final = re.compile(r"(?P<file>.+?):(?P<line>\d+)(?::\d+)?")
+from symphony_doctor.formats.patterns import lazy_pattern
+
+_FINGERPRINT: Final = lazy_pattern(r"\bsecret:[0-9a-f]{8}\b")
+_PLACE: Final = lazy_pattern(r"(?P<file>.+?):(?P<line>\d+)(?::\d+)?")
 
 
 def fingerprint_help(values: Iterable[tuple[str, str, str]]) -> str | None:

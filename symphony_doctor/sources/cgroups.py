@@ -5,10 +5,10 @@ They are read from lines of the form ``PATH:LINE``, which is what grep writes on
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.server import CpuThrottling, MemoryUse
 
 FILES: Final = ("cpu.stat", "memory.stat", "memory.max")
@@ -20,8 +20,8 @@ PRESSURE: Final = "io.pressure"
 NOT_IN_ROOT: Final = "cgroup.events"
 """A file that every cgroup has, except the root."""
 
-_FIGURE: Final = re.compile(r"(?P<group>.*)/(?P<file>[a-z]+\.[a-z]+):(?:(?P<name>[a-z_]+) )?(?P<value>\d{1,20})")
-_PRESSURE: Final = re.compile(r".*/io\.pressure:some avg10=(\d{1,3}\.\d{2}) avg60=(\d{1,3}\.\d{2}) .*")
+_FIGURE: Final = lazy_pattern(r"(?P<group>.*)/(?P<file>[a-z]+\.[a-z]+):(?:(?P<name>[a-z_]+) )?(?P<value>\d{1,20})")
+_PRESSURE: Final = lazy_pattern(r".*/io\.pressure:some avg10=(\d{1,3}\.\d{2}) avg60=(\d{1,3}\.\d{2}) .*")
 _NO_LIMIT: Final = 2**60
 """Version 1 gives the largest number that there is, in whole pages."""
 

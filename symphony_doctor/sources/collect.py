@@ -9,7 +9,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from symphony_doctor.errors import UsageError
-from symphony_doctor.formats.nats.settings import DEFAULT_CLIENT_PORT, route_address
+from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.model.evidence import Evidence, Missing, Reason
 from symphony_doctor.model.identity import Located

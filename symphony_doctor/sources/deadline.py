@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import re
 import socket
 import ssl
 import threading
@@ -16,6 +15,7 @@ from typing import Final, ParamSpec, TypeVar
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.reason import Reason, sentence
 
@@ -67,7 +67,7 @@ def _detail(error: BaseException) -> str:
     return str(told or type(error).__name__).lower()
 
 
-_NUMBERS: Final = re.compile(r"\[Errno (\d+)\]")
+_NUMBERS: Final = lazy_pattern(r"\[Errno (\d+)\]")
 
 _NOT_USED_HERE: Final = frozenset({errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 """Errors of an address whose kind this machine does not use, such as IPv6: they say nothing about the server."""

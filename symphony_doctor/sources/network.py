@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from functools import partial
 
-from symphony_doctor.formats.nats.settings import route_address
+from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.sources import http, ports
 from symphony_doctor.sources.deadline import Deadline, format_address
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats import info
+from symphony_doctor.sources.nats.client_import import import_client
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.greetings import Greetings, unreachable_address
 from symphony_doctor.sources.node_addresses import client_addresses, given_first, route_addresses, ui_addresses, unique
@@ -114,6 +115,7 @@ class _Network:
             for each in addresses:
                 self._tasks.begin(("greeted", each.text), self._greet(each, addresses))
             return
+        import_client()
         from symphony_doctor.sources.nats import services  # noqa: PLC0415 - the client is imported only if used
         from symphony_doctor.sources.nats.cluster import query_servers  # noqa: PLC0415
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from symphony_doctor.formats.nats.settings import route_address
+from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import Search, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
@@ -27,8 +28,8 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 if TYPE_CHECKING:
     from symphony_doctor.sources.remote.script import ServerProcess
 
-_SERVER = re.compile(r"(?:.*/)?(?:symphony(?!-doctor)|nats-server)[\w.-]*", re.IGNORECASE)
-_INTERPRETER = re.compile(r"(?:.*/)?(?:java|node|python[\d.]*|sh|bash)")
+_SERVER = lazy_pattern(r"(?:.*/)?(?:symphony(?!-doctor)|nats-server)[\w.-]*", re.IGNORECASE)
+_INTERPRETER = lazy_pattern(r"(?:.*/)?(?:java|node|python[\d.]*|sh|bash)")
 _WITH_VALUE = frozenset({"-cp", "-classpath", "--class-path", "-p", "--module-path"})
 """Options of java that the next word belongs to."""
 _LIMIT = 1024 * 1024

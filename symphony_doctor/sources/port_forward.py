@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.formats.nats.settings import DEFAULT_CLIENT_PORT
+from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.texts import with_texts

@@ -11,6 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.server import CpuThrottling, DiskWaits, MemoryUse
 from symphony_doctor.sources.cgroups import FILES, NOT_IN_ROOT, PRESSURE, disk_percent_of, groups_of, limits_of
@@ -24,8 +25,8 @@ WAIT: Final = 2.0
 _MOST_THREADS: Final = 10_000
 _LIMIT: Final = 64 * 1024
 _GROUPS: Final = Path("sys/fs/cgroup")
-_SWITCHES: Final = re.compile(r"^voluntary_ctxt_switches:\s*(\d+)$", re.MULTILINE)
-_WAITS: Final = re.compile(r"^State:\s*D", re.MULTILINE)
+_SWITCHES: Final = lazy_pattern(r"^voluntary_ctxt_switches:\s*(\d+)$", re.MULTILINE)
+_WAITS: Final = "\nState:\tD"
 _FROZEN: Final = ("refrigerator", "freez")
 """Where a paused container waits: its threads have the same state."""
 
@@ -58,7 +59,7 @@ def local_pressure(
         time.sleep(WAIT)
     after = {process: _waiting(process) if found else {} for process, found in before.items()}
     return {
-        place: _pressure(_joined(processes, before, after), _cgroup_lines(processes, root))
+        place: _pressure(_joined(processes, before, after), _cgroup_lines(processes, root / _GROUPS))
         if processes
         else unknown_pressure(NO_PROCESS)
         for place, processes in own.items()
@@ -106,9 +107,9 @@ def _waiting(process: Path) -> dict[str, str]:
     """Return the threads that wait for a disk, each with how often it has slept."""
     found = {}
     for thread in _threads(process):
-        status = _text(process / "task" / thread / "status")
-        if _WAITS.search(status) and (switches := _SWITCHES.search(status)):
-            place = _text(process / "task" / thread / "wchan")
+        status = _text(f"{process}/task/{thread}/status")
+        if _WAITS in status and (switches := _SWITCHES.search(status)):
+            place = _text(f"{process}/task/{thread}/wchan")
             if not any(each in place for each in _FROZEN):
                 found[thread] = switches[1]
     return found
@@ -119,20 +120,20 @@ def _threads(process: Path) -> tuple[str, ...]:
     return tuple(names.value) if isinstance(names, Seen) else ()
 
 
-def _cgroup_lines(processes: Iterable[Path], root: Path) -> dict[str, list[str]]:
+def _cgroup_lines(processes: Iterable[Path], groups: Path) -> dict[str, list[str]]:
     """Return the lines of the cgroups of each process, as grep writes them on another host."""
     return {
-        str(process / "cgroup"): [
+        f"{process}/cgroup": [
             f"{group}/{file}:{line}"
-            for group in dict.fromkeys(groups_of(_text(process / "cgroup")))
+            for group in dict.fromkeys(groups_of(_text(f"{process}/cgroup")))
             for file in (*FILES, PRESSURE)
-            if file != PRESSURE or (root / _GROUPS / group / NOT_IN_ROOT).exists()
-            for line in _text(root / _GROUPS / group / file).splitlines()
+            if file != PRESSURE or (groups / group / NOT_IN_ROOT).exists()
+            for line in _text(f"{groups}/{group}/{file}").splitlines()
         ]
         for process in processes
     }
 
 
-def _text(file: Path) -> str:
+def _text(file: str) -> str:
     found = read_file(file, _LIMIT)
     return found.value.decode("utf-8", "replace") if isinstance(found, Seen) else ""

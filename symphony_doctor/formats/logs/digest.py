@@ -219,6 +219,8 @@ class LogDigest:
             if self._first_at is None:
                 self._first_at = read.at
             self._service(read)
+            if read.at is not None and not self._mixed:
+                return
 
     def _service(self, line: Line) -> _Service:
         name = owner_of(line) if self._mixed else ""
@@ -374,7 +376,8 @@ class LogDigest:
         """Take secrets out before the text is cut: half a secret would not be known for one."""
         if len(text) > _MOST_MASKED:
             text = text[:_MOST_MASKED].rpartition(" ")[0]
-        masked = _CONTROL.sub(" ", self._mask(text)).strip()
+        masked = self._mask(text)
+        masked = (masked if masked.isprintable() else _CONTROL.sub(" ", masked)).strip()
         return masked if len(masked) <= MAX_TEXT else f"{masked[: MAX_TEXT - 1]}…"
 
 

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
-from itertools import chain, pairwise
+from itertools import chain
 from typing import Any, Final
 
 from msgspec import Struct
@@ -77,6 +77,8 @@ _MONTHS: Final = {
 _TIME: Final = lazy_pattern(
     r"(\d{4})[-/](\d\d)[-/](\d\d)[T ](\d\d):(\d\d):(\d\d)(?:[.,](\d{1,9}))?(?: ?(Z|[+-]\d\d:?\d\d)(?![\d:]))?"
 )
+_OWN: Final = lazy_pattern(rf"\[\d{{1,7}}\] {_TIME.pattern} \[")
+"""How nats-server begins a line: with its process, the time and the level. It has no wrapping then."""
 _TIME_WITHIN: Final = 200
 _A_DAY: Final = 86_400.0
 _MICROSECONDS: Final = lazy_pattern(r"[0-9]{1,18}")
@@ -93,6 +95,8 @@ def owner_of(line: Line) -> str:
 def read_line(raw: bytes, clock: Clock) -> Line:
     """Take a line out of its wrapping. Whatever it holds, it comes back as text."""
     text = _COLOUR.sub("", raw[:MAX_LINE].decode("utf-8", "replace").rstrip("\r\n")).removeprefix("\ufeff")
+    if own := _OWN.match(text):
+        return Line("", "", _time(own, clock), text)
     service = host = ""
     if wrapped := _PREFIX.match(text):
         service = wrapped["service"] or wrapped["pod"] or wrapped["tailed"] or wrapped["label"] or ""
@@ -225,9 +229,13 @@ def is_newest_first(data: bytes, clock: Clock) -> bool:
     """Tell whether lines are in reverse order, as collectors export them. A clock that is set back is one step."""
     lines = data.splitlines()
     sample = lines[:: max(1, len(lines) // _END_LINES)]
-    times = [at for line in sample if (at := read_line(line, clock).at) is not None]
-    is_falling = all(later <= earlier for earlier, later in pairwise(times))
-    return len(times) > 2 and times[0] > times[-1] and is_falling  # noqa: PLR2004
+    times: list[float] = []
+    for line in sample:
+        if (at := read_line(line, clock).at) is not None:
+            if times and at > times[-1]:
+                return False
+            times.append(at)
+    return len(times) > 2 and times[0] > times[-1]  # noqa: PLR2004
 
 
 def with_labels(blocks: Iterable[bytes]) -> Iterator[bytes]:

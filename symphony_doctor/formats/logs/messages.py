@@ -145,9 +145,9 @@ REQUESTS: Final = "requests"
 """``about`` of a stall that affects single requests only, such as those to the JetStream API."""
 
 _START: Final = 200
-_ROUTE_MARK: Final = re.compile(rb"rid:(\d{1,18}) - Route(?: connection (created)|r connection closed)")
+_ROUTE_MARK: Final = lazy_pattern(rb"rid:(\d{1,18}) - Route(?: connection (created)|r connection closed)")
 _LOADING: Final = b" for stream '"
-_LOADING_MARK: Final = re.compile(
+_LOADING_MARK: Final = lazy_pattern(
     rb"(Starting restore|Restored [^'\n]{1,40}) for stream '([^'\n]{1,255} (?:>|\\u003e) [^'\n]{1,510})'"
 )
 _QUIET_LEVEL: Final = lazy_pattern(r'\blevel"?[=:] ?"?(?:debug|trace)\b', re.IGNORECASE)
@@ -264,8 +264,8 @@ _OF_STORE: Final = lazy_pattern(r"JetStream|RAFT \[|[Ff]ilestore|_js_|/jetstream
 
 def store_reason(message: str) -> FatalReason | None:
     """Return why a server cannot read or write its store, where that is what a message tells."""
-    reason = fatal_reason(message)
-    return reason if reason in STORE_REASONS and _OF_STORE.search(message) else None
+    reason = fatal_reason(message) if _OF_STORE.search(message) else None
+    return reason if reason in STORE_REASONS else None
 
 
 def _fatal(message: str) -> Statement | None:

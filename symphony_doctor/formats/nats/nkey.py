@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
+
 if TYPE_CHECKING:
     from nacl.signing import VerifyKey
 
@@ -88,7 +90,7 @@ _SECRET_TEXTS: Final = (_SEED_TEXT, _PRIVATE_TEXT, _SEED_TEXT.lower(), _PRIVATE_
 # A pattern that begins with a letter is searched ten times as fast: it tells whether there is any candidate at all.
 _SECRET_PLAIN: Final = tuple(map(re.compile, _SECRET_TEXTS))
 # Look-ahead, so that a candidate inside a longer run of the alphabet is tried at every offset.
-_SECRET_CANDIDATE: Final = re.compile(rf"(?=({'|'.join(_SECRET_TEXTS)}))")
+_SECRET_CANDIDATE: Final = lazy_pattern(rf"(?=({'|'.join(_SECRET_TEXTS)}))")
 
 
 def decode(text: str) -> Nkey:

@@ -7,7 +7,6 @@ A group's directory holds ``peers.idx``, at most one ``snapshots/snap.TERM.INDEX
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
@@ -17,6 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from symphony_doctor.formats.nats import s2
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.jetstream import Assignment
 
@@ -31,7 +31,7 @@ _HAS_HEADERS: Final = 1 << 31
 _ERASED: Final = 1 << 63
 _TOMBSTONE: Final = 1 << 62
 _APPEND_ENTRY: Final = 42
-_SNAPSHOT_NAME: Final = re.compile(r"snap\.(\d{1,20})\.(\d{1,20})")
+_SNAPSHOT_NAME: Final = lazy_pattern(r"snap\.(\d{1,20})\.(\d{1,20})")
 
 
 class RaftStateError(ValueError):

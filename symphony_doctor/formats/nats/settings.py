@@ -9,10 +9,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from typing import TypeVar
-from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.formats.nats.config import Array, Map, Scalar, Unknown, Value, pitfalls, without_variables
 from symphony_doctor.formats.nats.config.known_values import LOGIN, OPTIONS
 from symphony_doctor.formats.nats.config.option_kinds import duration
@@ -33,9 +33,6 @@ from symphony_doctor.model.configuration import (
 from symphony_doctor.model.identity import Flaw, Located, Preloaded, Token
 
 T = TypeVar("T", str, int, bool)
-
-DEFAULT_CLIENT_PORT = 4222
-DEFAULT_ROUTE_PORT = 6222
 
 ReadToken = Callable[[str], Token | Flaw]
 Show = Callable[[tuple[str, ...], str, Rule], tuple[str, bool]]
@@ -218,16 +215,6 @@ def _routes(cluster: Map) -> Iterator[RouteAddress]:
             address = route_address(route.value)
             if address is not None:
                 yield RouteAddress(*address, str(route.position))
-
-
-def route_address(text: str) -> tuple[str, int] | None:
-    """Return host and port of a route URL (``nats-route://user:password@host:port``) or of ``host:port``."""
-    try:
-        parts = urlsplit(text if "://" in text else f"nats-route://{text}")
-        port = parts.port
-    except ValueError:
-        return None
-    return (parts.hostname, DEFAULT_ROUTE_PORT if port is None else port) if parts.hostname else None
 
 
 def _jetstream(config: Map) -> JetStreamBlock | None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from enum import IntEnum
 from functools import lru_cache
 from typing import Final
+
+from symphony_doctor.formats.patterns import lazy_pattern
 
 
 class NameKind(IntEnum):
@@ -56,7 +57,7 @@ _OPAQUE_WORDS: Final = words(
 _HEADERS: Final = frozenset({"authorization", "proxyauthorization", "wwwauthenticate", "proxyauthenticate"})
 _COOKIES: Final = frozenset({"cookie", "setcookie", "cookies"})
 
-_OTHER_WORDS: Final = re.compile(
+_OTHER_WORDS: Final = lazy_pattern(
     r"secretar(?:y|ies|iat)|basalts?|salt(?:stack|ed|ing|y)|seed(?:ed|er|ers|ing|ling)|tokeni[sz]\w*|peppermint"
     r"|chpasswd|passwordless|secretless|tokenless"
 )
@@ -86,8 +87,8 @@ _SECRET_KEYS: Final = words(
 )
 """Words before `key` that make the value a secret whatever it looks like."""
 
-_PARTS: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[^\W\d_A-Z]+")
-_BYPASS: Final = re.compile(r"(?:com|by|tres|sur|over|under|im)pass$")
+_PARTS: Final = lazy_pattern(r"[A-Z]+(?![a-z])|[A-Z]?[^\W\d_A-Z]+")
+_BYPASS: Final = lazy_pattern(r"(?:com|by|tres|sur|over|under|im)pass$")
 _MOST: Final = 64
 """Characters of a name that are looked at: the last ones."""
 

@@ -139,7 +139,8 @@ _LINE: Final = 240
 def tokens(text: str, runs: Iterable[bytes]) -> Iterator[Place]:
     """Yield tokens of services; ``runs`` are the long runs of letters and digits in the text."""
     # each run once: a log repeats itself
-    if _BY_PREFIX.search(b"\n".join(runs).decode()) is not None:
+    joined = b"\n".join(runs).decode()
+    if joined and _BY_PREFIX.search(joined) is not None:
         yield from (match.span() for match in _BY_PREFIX.finditer(text))
     yield from _marked(text, _BY_MARK)
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
+
+from symphony_doctor.formats.patterns import lazy_pattern
 
 
 def split(text: str) -> list[str]:
@@ -20,7 +21,7 @@ def split(text: str) -> list[str]:
 _PREFIXES = "@-:+!|"
 """Before the program of ExecStart: how it is run."""
 
-_SPECIFIER = re.compile(r"%(.)")
+_SPECIFIER = lazy_pattern(r"%(.)")
 
 
 class Unit(Struct, frozen=True):

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from symphony_doctor.formats import json_edit
 from symphony_doctor.formats.nats import config as nats_config
 from symphony_doctor.formats.nats import edit as nats_edit
+from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.formats.nats.config.option_kinds import DURATION_KEYS, duration
-from symphony_doctor.formats.nats.settings import route_address
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node

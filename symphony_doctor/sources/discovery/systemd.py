@@ -8,6 +8,7 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.interpolation import variables_of
 from symphony_doctor.formats.services.systemd_unit import Unit, parse, program, specified, split
 from symphony_doctor.model.evidence import Seen
@@ -24,9 +25,9 @@ FOLDERS = (
 
 _LIMIT = 256 * 1024
 _MOST = 20_000
-_SERVICE = re.compile(r"(?P<prefix>[^@]+)(?:@(?P<instance>[^@]*))?\.service")
-_SYMPHONY = re.compile(r"symphony(?!-doctor)", re.IGNORECASE)
-_VARIABLE = re.compile(r"\$(?:\{(\w+)\}|(\w+))")
+_SERVICE = lazy_pattern(r"(?P<prefix>[^@]+)(?:@(?P<instance>[^@]*))?\.service")
+_SYMPHONY = lazy_pattern(r"symphony(?!-doctor)", re.IGNORECASE)
+_VARIABLE = lazy_pattern(r"\$(?:\{(\w+)\}|(\w+))")
 
 
 class SymphonyUnit(Struct, frozen=True):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import UTC
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 _MOST_FILES: Final = 32
 _MOST_ENTRIES: Final = 100_000
 # nats-server's own (nats.log.2026.11.25.22.23.14.123456789), then logrotate's by date and by number
-_BY_TIME: Final = re.compile(r"\.\d{4}(?:\.\d\d){5}\.\d+(?:\.gz)?|-\d{8}(?:-?\d+)?(?:\.gz)?")
-_BY_NUMBER: Final = re.compile(r"\.(\d{1,4})(?:\.gz)?")
+_BY_TIME: Final = lazy_pattern(r"\.\d{4}(?:\.\d\d){5}\.\d+(?:\.gz)?|-\d{8}(?:-?\d+)?(?:\.gz)?")
+_BY_NUMBER: Final = lazy_pattern(r"\.(\d{1,4})(?:\.gz)?")
 
 
 def locate(directory: Path, configured: str, files: FileSystem = LOCAL) -> Path | None:

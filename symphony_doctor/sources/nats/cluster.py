@@ -16,7 +16,7 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.nats.settings import route_address
+from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.connection import Connection, RefusedError, connect

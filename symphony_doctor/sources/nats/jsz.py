@@ -3,8 +3,6 @@
 Only what is used is declared; unknown fields are ignored, a wrong type is an error that names the path.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from sys import intern

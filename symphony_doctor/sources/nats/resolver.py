@@ -1,7 +1,5 @@
 """Queries to the account resolvers of a cluster: their accounts and JWTs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TypeVar
 

@@ -9,14 +9,15 @@ from typing import ClassVar, Final, TypeAlias
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.sources.remote.container_host import ContainerHost, is_container
 
 SCHEME: Final = "ssh://"
 
 # neither may begin with a dash, which ssh would take for an option, nor hold what a shell or ssh_config would read
-_HOST: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*|\[[0-9A-Fa-f:.]+(?:%[A-Za-z0-9._-]+)?\]")
-_USER: Final = re.compile(r"[A-Za-z0-9_.][A-Za-z0-9._+@\\-]*\$?")
+_HOST: Final = lazy_pattern(r"[A-Za-z0-9_][A-Za-z0-9._-]*|\[[0-9A-Fa-f:.]+(?:%[A-Za-z0-9._-]+)?\]")
+_USER: Final = lazy_pattern(r"[A-Za-z0-9_.][A-Za-z0-9._+@\\-]*\$?")
 _MOST_PORT: Final = 65535
 
 

@@ -61,6 +61,8 @@ def _scalar(value: str | float | datetime) -> str:
 
 
 def _text(text: str) -> str:
+    if text.isascii() and text.isprintable() and not any(each in text for each in "<>&"):
+        return json.dumps(text)
     if _UNSURE.search(text):
         raise _UnsureError
     return _ESCAPED.sub(lambda match: f"\\u{ord(match[0]):04x}", json.dumps(text, ensure_ascii=False))

@@ -21,7 +21,8 @@ _BYTE: Final = lazy_pattern("[\udc80-\udcff]")
 
 def decoded(data: bytes) -> str:
     """Decode as Go does: UTF-8, with U+FFFD for each byte that is none."""
-    return _BYTE.sub("\ufffd", data.decode("utf-8", "surrogateescape"))
+    text = data.decode("utf-8", "surrogateescape")
+    return text if text.isascii() else _BYTE.sub("\ufffd", text)
 
 
 class Token(Struct, frozen=True):

@@ -21,7 +21,7 @@ MOST_LEVELS: Final = 200
 _BLANK_OR_SLASH: Final = lazy_pattern(r"(?:[ \t]|/(?!/))+")
 _BETWEEN_BLOCKS: Final = lazy_pattern(r"(?:[ \t\r\n]|/(?!/))+")
 _QUOTED_KEY: Final = lazy_pattern(r"\"([^\"]*)\"|'([^']*)'")
-_KEY: Final = lazy_pattern(f"[^{WHITE}=:][^{WHITE}=:]*")
+_KEY: Final = lazy_pattern(f"[^{WHITE}=:]+")
 _KEY_AFTER_SLASH: Final = lazy_pattern(f".[^{WHITE}=:]*", re.DOTALL)
 _INCLUDE_VALUE: Final = lazy_pattern(r"'([^']*)'|\"([^\"]*)\"|(?![\[{(\\\d'\"-])([^ \t\r\n;}']*)'?")
 
