@@ -291,13 +291,13 @@ _HASH: Final = re.compile(
 
 _ACCESS: Final = re.compile(
     r"(?<!com)(?<!by)p(?:a|ha)ss?(?:w|ph|c|k|e?(?![a-z]))|(?<![a-z])p(?:w|ws|wd|sw|swd|in|uk|sk)(?![a-z])|pwd?(?![a-z])|mdp|otp|passwo"
-    r"|secre|segre|tok[ek]n|cred|bearer|api.?key|(?<!o)auth|salt|seed|pepper|cookie|sess|(?<![a-z])(?:e?k|sid|sig|sas|key)(?![a-z])"
+    r"|secre|segre|tok[ek]n|cred|bearer|api.?key|(?<!o)auth|salt|seed|pepper|cookie|sess|(?<![a-z])(?:e?k(?!8)|sid|sig|sas|key)(?![a-z])"
     r"|(?:secret|access|private|enc\w*|master|shared|sign\w*|account)[_-]?key"
     r"|wort|woord|ord(?![a-z])|contrase|senha|parol|has[lł]o|heslo|jelsz|salasan|[sş]ifre|geheim|clave|lozink"
     r"|парол|секрет|κωδικ|密|口令|パスワ|暗証|비밀|סיסמ|รหัส",
     re.IGNORECASE,
 )
-"""Roots of names that speak of access."""
+"""Roots of names that speak of access; `k8` begins Kubernetes and the codes of its checks."""
 _ABOUT: Final = re.compile(
     r"(?:(?<!secret_)(?<!secret)id|file|path|dir|url|uri|ttl|time|timeout|type|kind|names?|required|count|size|length|limit|at|age|expir\w*"
     r"|interval|claim|policy|enabled|violation|errors?|failed|status|public|lookup|scheme|method|nodes|verify|users?|hosts?"
