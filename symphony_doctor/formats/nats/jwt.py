@@ -6,13 +6,14 @@ signature is a field and no error: what the claims say is still worth reading.
 
 from __future__ import annotations
 
-import base64
+import binascii
 import json
 import re
 from enum import StrEnum
 from typing import Any, Final, NoReturn
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.nkey import Kind
@@ -138,7 +139,7 @@ def read_integer(claims: dict[str, Any], key: str) -> int:
     value = claims.get(key)
     if value is None:
         return 0
-    if not isinstance(value, int) or isinstance(value, bool) or not -_INT64 <= value < _INT64:
+    if type(value) is not int or not -_INT64 <= value < _INT64:
         raise JwtError(Reason.BAD_CLAIMS, f"{key} is not a 64-bit integer")
     return value
 
@@ -157,8 +158,6 @@ def _clean(value: str) -> str:
     # JSON can escape half a surrogate pair, which no output can write.
     return value if value.isascii() else value.encode("utf-8", "replace").decode()
 
-
-__all__ = ["MAX_SIZE", "JetStreamLimits", "Jwt", "JwtError", "Reason", "decode", "peek_kind", "undecorated"]
 
 MAX_SIZE: Final = 1024 * 1024
 """Bytes; nats-io/jwt refuses longer tokens (decoder.go, MaxTokenSize)."""
@@ -214,6 +213,18 @@ class Jwt(Struct, frozen=True, kw_only=True):
         return f"Jwt({self.kind} {self.subject})"
 
 
+class Signed(Struct, frozen=True):
+    """The signature of a JWT: the issuer's public key, the bytes that it signed, and 64 bytes of signature."""
+
+    issuer: str
+    message: bytes
+    signature: bytes
+
+    def __repr__(self) -> str:
+        """Name it without its bytes: a user's are a secret."""
+        return f"Signed(by {self.issuer})"
+
+
 _ALPHABET: Final = re.compile(r"[A-Za-z0-9_\-\r\n]*")
 _DECORATED: Final = re.compile(r"[\w\-.=]+")
 _RULE: Final = "---"
@@ -250,6 +261,12 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
 
     With `kind`, a JWT of another kind is WRONG_TYPE. Raises JwtError and nothing else.
     """
+    jwt, signed = decode_unverified(text, kind)
+    return replace(jwt, signature_valid=nkey.verify(signed.issuer, signed.message, signed.signature))
+
+
+def decode_unverified(text: str | bytes, kind: str | None = None) -> tuple[Jwt, Signed]:
+    """Do as ``decode``, but leave the signature to the caller: `signature_valid` is false."""
     token = _token(text)
     chunks = token.split(".")
     if len(chunks) != 3:  # noqa: PLR2004 - header, claims, signature
@@ -264,7 +281,7 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
     signed = token[: len(chunks[0]) + 1 + len(chunks[1])] if version > 1 else chunks[1]
     subject, issuer = _identities(claims, found)
     signature = _signature(chunks[2])
-    return Jwt(
+    jwt = Jwt(
         kind=found,
         version=version,
         subject=subject,
@@ -274,10 +291,11 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
         issued_at=read_integer(claims, "iat") or None,
         expires_at=read_integer(claims, "exp") or None,
         not_before=read_integer(claims, "nbf") or None,
-        signature_valid=nkey.verify(issuer, signed.encode(), signature),
+        signature_valid=False,
         text=token,
         **_specific(found, claims, nats),
     )
+    return jwt, Signed(issuer, signed.encode(), signature)
 
 
 def peek_kind(text: str) -> str | None:
@@ -315,10 +333,12 @@ def _not_three(token: str, count: int) -> NoReturn:
 
 
 def _base64(chunk: str) -> bytes:
-    if not _ALPHABET.fullmatch(chunk):
-        raise ValueError("not base64url")
-    chunk = chunk.replace("\r", "").replace("\n", "")
-    return base64.urlsafe_b64decode(chunk + "=" * (-len(chunk) % 4))
+    """Decode base64url without padding; line ends are skipped. Raises ``ValueError``."""
+    data = chunk.encode("ascii").translate(_STANDARD_ALPHABET, b"\r\n")
+    return binascii.a2b_base64(data + b"=" * (-len(data) % 4), strict_mode=True)
+
+
+_STANDARD_ALPHABET: Final = bytes.maketrans(b"-_+/=", b"+/???")
 
 
 def _object(chunk: str, reason: Reason, what: str) -> dict[str, Any]:

@@ -32,28 +32,24 @@ def accounts(store: int) -> Iterator[tuple[str, dict[str, bytes | None]]]:
 
     One that is not a plain file just where it should be, with no link on the way, is ``None``.
     """
-    real = _real(store)
     for account in sorted(os.listdir(store)):
         try:
-            folder = os.open(f"{account}/streams", os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=store)
+            folder = _open(store, account, "streams", os.O_DIRECTORY)
         except OSError:
             continue
         try:
-            yield (
-                account,
-                {name: _meta(folder, f"{real}/{account}/streams", name) for name in sorted(os.listdir(folder))},
-            )
+            yield account, {name: _meta(folder, name) for name in sorted(os.listdir(folder))}
         finally:
             os.close(folder)
 
 
-def _meta(folder: int, path: str, name: str) -> bytes | None:
+def _meta(folder: int, name: str) -> bytes | None:
     try:
-        handle = os.open(f"{name}/meta.inf", os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_NOFOLLOW, dir_fd=folder)
+        handle = _open(folder, name, "meta.inf", os.O_NONBLOCK | os.O_NOCTTY)
     except OSError:
         return None
     try:
-        data = os.read(handle, _MOST) if _real(handle) == f"{path}/{name}/meta.inf" else b""
+        data = os.read(handle, _MOST)
     except OSError:
         data = b""
     finally:
@@ -62,8 +58,13 @@ def _meta(folder: int, path: str, name: str) -> bytes | None:
     return data if 0 < len(data) < _MOST else None
 
 
-def _real(handle: int) -> str:
-    return os.readlink(f"/proc/self/fd/{handle}")
+def _open(folder: int, directory: str, name: str, flags: int) -> int:
+    """Open ``directory/name`` below a folder for reading. Raises ``OSError``, also if one of the two is a link."""
+    inner = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
+    try:
+        return os.open(name, os.O_RDONLY | os.O_NOFOLLOW | flags, dir_fd=inner)
+    finally:
+        os.close(inner)
 
 
 def _batches(store: int) -> Iterator[bytes]:
