@@ -9,6 +9,7 @@ import re
 import socket
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -32,7 +33,7 @@ from symphony_doctor.bundles.manifest import (
 )
 from symphony_doctor.bundles.mask_report import mask_report
 from symphony_doctor.bundles.readable_files import node_folders, readable_files, server_folders
-from symphony_doctor.bundles.write import clean, complete, fit, pack
+from symphony_doctor.bundles.write import clean, complete, compress, fit, pack
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import os_error_message, replace_file
 from symphony_doctor.engine.addressing import with_services
@@ -43,6 +44,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.judging import Judging
 from symphony_doctor.model.log import Log
+from symphony_doctor.model.report import Report
 from symphony_doctor.remedies.journal import default_directory
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports._summary import lacking_lines
@@ -58,21 +60,24 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import printed
 from symphony_doctor.workflows.gather import cluster_of, gather
 from symphony_doctor.workflows.rules import load_rules, not_loaded
+from symphony_doctor.workflows.second_core import on_second_core
 
 if TYPE_CHECKING:
     from symphony_doctor.bundles.pseudonyms import Pseudonyms
 
 
-def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> Iterator[BundleFile]:
-    """Yield the report on a cluster by all rules, as `run` writes it: as JSON, then for people."""
+def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> tuple[Report, BundleFile, BundleFile]:
+    """Return the report on a cluster by all rules, and that report as `run` writes it: as JSON and as text."""
     loaded = load_rules((), judging)
     # mutes are for who sees them every day: support is told of everything
     told = replace(judging, mutes=())
     report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=told)
     report, _ = known.clean_value(with_services(printed(report, cluster), cluster, {}))
-    yield BundleFile(REPORT, FORMATS["json"](report).encode())
-    yield BundleFile(REPORT_TEXT, FORMATS["terminal"](report, verbosity=1).encode("utf-8", "backslashreplace"))
-    yield BundleFile(REPORT_HTML, FORMATS["html"](report).encode("utf-8", "backslashreplace"))
+    return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=1)
+
+
+def _report_file(name: str, format_: str, report: Report, verbosity: int = 0) -> BundleFile:
+    return BundleFile(name, FORMATS[format_](report, verbosity=verbosity).encode("utf-8", "backslashreplace"))
 
 
 def readable_texts(
@@ -165,12 +170,18 @@ def file_name(host: str, made_at: float) -> str:
     return f"symphony-bundle-{name}-{datetime.fromtimestamp(made_at, UTC):%Y%m%dT%H%M%SZ}.tar.gz"
 
 
-def write_bundle(path: Path, manifest: Manifest, files: Iterable[BundleFile], known: Secrets) -> Manifest:
+def write_bundle(
+    path: Path,
+    manifest: Manifest,
+    files: Iterable[BundleFile],
+    known: Secrets,
+    compressed: Mapping[BundleFile, bytes] | None = None,
+) -> Manifest:
     """Write files that ``clean`` gave, for their owner alone; return the manifest as written. Raises ``InputError``."""
     manifest, every = complete(manifest, files, known)
     try:
         with replace_file(path) as file:
-            pack(file, every, manifest.made_at)
+            pack(file, every, manifest.made_at, compressed)
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
@@ -242,9 +253,19 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
     told = names.of(snapshot) if names is not None else snapshot
     cluster = cluster_of(snapshot)
     shown = cluster_of(told) if names is not None else cluster
-    report, *pages = render_reports(shown, request.judging, known)
-    needed, secret = clean([BundleFile(SNAPSHOT, to_json(Snapshot, told)), report], known)
-    wanted, further = clean([*pages, *readable_texts(cluster, answers, logs, wish.since, known, shown, names)], known)
+    with on_second_core(partial(render_reports, shown, request.judging, known)) as reports:
+        from symphony_doctor.reports.html.page import load_templates
+
+        load_templates()
+        # before the reports are searched: logs can contain secrets that were unknown so far
+        texts = [*readable_texts(cluster, answers, logs, wish.since, known, shown, names)]
+        needed, secret = clean([BundleFile(SNAPSHOT, to_json(Snapshot, told))], known)
+        texts, further = clean(texts, known)
+        compressed = {each: compress(each, snapshot.observed_at) for each in (*needed, *texts)}
+        report, as_json, as_text = reports()
+    findings, withheld = clean([as_json], known)
+    pages, unshown = clean([as_text, _report_file(REPORT_HTML, "html", report)], known)
+    needed, wanted = [*needed, *findings], [*pages, *texts]
     needed.append(mask_report((*needed, *wanted), lambda mark: str(known.kind_of(mark) or "secret of a different run")))
     files, omitted = fit(needed, wanted, wish.limit)
     manifest = Manifest(
@@ -256,11 +277,11 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
         fingerprints=key_name(key),
         nodes=tuple(node.name for node in shown.nodes),
         files=(),
-        left_out=(*omitted, *secret, *further, *_unasked(wish, answers)),
+        left_out=(*omitted, *secret, *withheld, *unshown, *further, *_unasked(wish, answers)),
         directories=tuple(map(show, _places(request))),
     )
     path = output if output is not None else Path(file_name(show(host), snapshot.observed_at))
-    written = write_bundle(path, manifest, files, known)
+    written = write_bundle(path, manifest, files, known, compressed)
     mapped = write_names(path, names.mapping, os.environ) if names is not None else None
     return WrittenBundle(
         path, written, mapped, tuple(map(known.redact, lacking_lines(coverage(cluster), cluster.unseen)))
