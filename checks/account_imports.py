@@ -50,7 +50,8 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
     _, gaps = known(cluster, lambda node: node.streams)
     yield from gaps
     tokens = {account.key: account.token for account in cluster.accounts}
-    importers = sorted({stream.account for stream in cluster.streams if _is_from_elsewhere(stream)} & tokens.keys())
+    copies = (stream for stream in cluster.streams if stream.config.mirror is not None or stream.config.sources)
+    importers = sorted({stream.account for stream in copies if _is_from_elsewhere(stream)} & tokens.keys())
     lacking: dict[str, set[str]] = {}
     for key in importers:
         imports = tokens[key].imports

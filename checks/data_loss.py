@@ -135,7 +135,7 @@ def _saved(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, .
     }
     if replicated.intersection(streams):
         return (adopt(cluster, names, streams),)
-    held = {name: tuple(key for key in streams if key in held_streams_of(cluster, name)) for name in names}
+    held = {name: tuple(filter(held_streams_of(cluster, name).__contains__, streams)) for name in names}
     # where a stream is on several nodes, it is restored from the one with most of them
     most = sorted(filter(held.get, held), key=lambda name: (-len(held[name]), name))
     is_new = not Prediction(cluster).assignments

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from itertools import groupby
+from itertools import groupby, repeat
 from operator import attrgetter, itemgetter
 from typing import TypeAlias, TypeVar
 
@@ -74,7 +74,8 @@ def _alike(evidence: Iterable[tuple[str, Evidence[tuple[T, ...]]]]) -> Iterable[
 
 
 def _in_order(names: tuple[str, ...], there: Iterable[F], key: Callable[[F], _Key]) -> Iterator[_Found]:
-    return ((key(each), names, each) for each in sorted(there, key=key))
+    ordered = sorted(there, key=key)
+    return zip(map(key, ordered), repeat(names), ordered)
 
 
 def _found(nodes: tuple[Node, ...]) -> Iterator[_Found]:
@@ -122,13 +123,17 @@ def _streams(nodes: tuple[Node, ...], account_names: dict[str, str]) -> tuple[St
             silent = len(nodes) - len(telling) + sum(key[0] not in accounts for accounts in told.values())
             if silent < first.config.num_replicas:
                 continue
+        name = account_names.get(key[0], "")
+        if not live:
+            found.append(Stream(key[0], name, first.config, None, False, (), of(()), of(directories)))  # noqa: FBT003
+            continue
         by_leader = next((each for each in live if each[2].leader in map(server_names.get, each[0])), None)
         leaders = tuple(sorted({state.leader for _, _, state in live if state.leader}))
-        _, chosen, state = by_leader or (live[0] if live else ((), first, None))
+        _, chosen, state = by_leader or live[0]
         found.append(
             Stream(
                 account=key[0],
-                account_name=account_names.get(key[0], ""),
+                account_name=name,
                 config=chosen.config,
                 state=state,
                 by_leader=by_leader is not None,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from functools import lru_cache
 
 from msgspec import Struct
 
@@ -111,11 +112,13 @@ class Placement(Struct, frozen=True, gc=False):
     @property
     def is_faulty(self) -> bool:
         """Tell whether it lacks its leader, a member, or a working copy that it is assigned."""
-        return (
-            self.has_leader is False
-            or bool(self.elsewhere or self.unplaced)
-            or not FAULTY.isdisjoint([copy.state for copy in self.copies])
-        )
+        return self.has_leader is False or bool(self.elsewhere or self.unplaced) or _is_any_faulty(self.copies)
+
+
+@lru_cache(maxsize=256)
+def _is_any_faulty(copies: tuple[Copy, ...]) -> bool:
+    """Tell whether a copy does not work: thousands of streams have the same few placements."""
+    return any(copy.state in FAULTY for copy in copies)
 
 
 class MomentKind(StrEnum):

@@ -19,6 +19,7 @@ from functools import cached_property
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
@@ -49,7 +50,7 @@ _CLOCKS: Final = 1.0
 """Seconds by which the times of messages can be off: leaders write their own."""
 
 
-class StreamKey(Struct, frozen=True, order=True):
+class StreamKey(Struct, frozen=True, order=True, gc=False):
     """A stream by the public key of its account and its own name."""
 
     account: str
@@ -262,7 +263,7 @@ class Prediction:
     @cached_property
     def unassigned(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """Streams on the disk of each node that no meta group ever knew: deleted at the next start with a leader."""
-        found = {node.name: tuple(sorted(self._unassigned_on(node))) for node in self._cluster.nodes}
+        found = {node.name: tuple(sorted(self._unassigned_on(node), key=astuple)) for node in self._cluster.nodes}
         return {name: streams for name, streams in found.items() if streams}
 
     @cached_property

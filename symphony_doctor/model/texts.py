@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import pairwise
 from operator import attrgetter, is_
 from typing import Any, Final, TypeVar
@@ -26,6 +26,9 @@ _ORDERS: Final[Mapping[type, Callable[[Any], Any]]] = {
     AccountFile: attrgetter("name"),
 }
 """The orders that lists of thousands have, by which what is alike can be written together."""
+
+_LONG: Final = 64
+"""Items of a list from which on most values of their fields repeat."""
 
 _SCALARS: Final = frozenset({int, float, bool, type(None)})
 """Most values: a lookup excludes them faster than ``isinstance`` with the metaclass of ``Struct``."""
@@ -101,7 +104,18 @@ def texts_in(value: object) -> tuple[str, ...]:
         elif kind is tuple or kind is frozenset:
             if id(each) not in done:
                 done.add(id(each))
-                rest.extend(each)
+                rest.extend(each if len(each) < _LONG else _distinct_parts(each))
         elif kind not in _SCALARS and isinstance(each, Struct):
             rest.extend(astuple(each))
     return tuple(found)
+
+
+def _distinct_parts(items: Collection[Any]) -> Iterator[Any]:
+    """Yield the items of a list; of structs of one class, each value of their fields once."""
+    kind, *others = set(map(type, items))
+    if others or not issubclass(kind, Struct):
+        yield from items
+        return
+    for name in kind.__struct_fields__:
+        values = list(map(attrgetter(name), items))
+        yield from dict(zip(map(id, values), values, strict=True)).values()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from enum import Enum
 from itertools import islice
 from typing import Final
@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.overview import (
     FAULTY,
+    Copy,
     CopyState,
     MomentKind,
     NodeState,
@@ -119,16 +120,18 @@ def picture_of(overview: Overview, now: float, *, verbose: bool = False) -> Pict
     Of what is not as it should be the first few, ``verbose`` all of it.
     """
     routes = {frozenset((route.one, route.other)): route for route in overview.routes}
+    placements = Counter(stream.copies for stream in overview.streams)
+    is_any_unasked = any(stream.has_leader is None for stream in overview.streams)
     nodes = tuple(
         PictureNode(
             name=name,
             state=node.state,
             is_leader=node.is_leader,
             reaches=tuple(_reach(node, other, routes) for other in overview.nodes),
-            leads=_leads(overview.streams, at),
+            leads=_at_least(_copies(placements, at, {CopyState.LEADER}), is_partial=is_any_unasked),
             # a node that is down has its replicas on disk
-            holds=_count(overview.streams, at, _HOLDS | ({CopyState.OFFLINE} if _is_down(node) else frozenset())),
-            lacks=_count(overview.streams, at, _MISSING - ({CopyState.OFFLINE} if _is_down(node) else frozenset())),
+            holds=_count(placements, at, _HOLDS | ({CopyState.OFFLINE} if _is_down(node) else frozenset())),
+            lacks=_count(placements, at, _MISSING - ({CopyState.OFFLINE} if _is_down(node) else frozenset())),
         )
         for at, (node, name) in enumerate(zip(overview.nodes, _short_names(overview.nodes), strict=True))
     )
@@ -170,18 +173,17 @@ def _reach(node: NodeView, other: NodeView, routes: dict[frozenset[str], RouteVi
     return _REACHES[route.state]
 
 
-def _count(streams: tuple[Placement, ...], at: int, states: frozenset[CopyState]) -> str:
+def _count(placements: Counter[tuple[Copy, ...]], at: int, states: Collection[CopyState]) -> str:
     """Count the streams of which a node has such a copy; what is not known of others makes it the least number."""
-    found = [stream.copies[at].state for stream in streams]
-    count = sum(state in states for state in found)
-    unknown = found.count(CopyState.UNKNOWN)
-    return "?" if unknown and not count else f"{count}+" if unknown else str(count)
+    return _at_least(_copies(placements, at, states), is_partial=_copies(placements, at, {CopyState.UNKNOWN}) > 0)
 
 
-def _leads(streams: tuple[Placement, ...], at: int) -> str:
-    count = sum(stream.copies[at].state is CopyState.LEADER for stream in streams)
-    unknown = any(stream.has_leader is None for stream in streams)
-    return "?" if unknown and not count else f"{count}+" if unknown else str(count)
+def _copies(placements: Counter[tuple[Copy, ...]], at: int, states: Collection[CopyState]) -> int:
+    return sum(streams for copies, streams in placements.items() if copies[at].state in states)
+
+
+def _at_least(count: int, *, is_partial: bool) -> str:
+    return "?" if is_partial and not count else f"{count}+" if is_partial else str(count)
 
 
 def _few(notes: list[str], most: int | None, word: str) -> Iterator[str]:

@@ -50,6 +50,8 @@ _KEY_LENGTH: Final = 24
 
 def one_line(text: str) -> str:
     """Return a text from elsewhere as one harmless line, in which no CI system finds a command of its own."""
+    if text.isascii() and text.isidentifier():
+        return text  # as most names
     line = " ".join(printable(text).split())
     return _CI_COMMAND.sub(_parted, line) if "##" in line or "::" in line else line
 

@@ -114,10 +114,10 @@ class Secrets:
         A name that holds a secret which was read elsewhere is masked all the same.
         """
         for name in names:
-            if len(self._names) >= _MOST_NAMES:
-                return
             if ("=" not in name and ":" not in name) or name in self._names or "://" in name:
                 continue
+            if len(self._names) >= _MOST_NAMES:
+                return
             if not _PLAIN_NAME.fullmatch(name):
                 continue
             spans = secret_values.find(name)

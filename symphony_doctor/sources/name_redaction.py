@@ -19,11 +19,17 @@ def without_secrets(seen: Snapshot, redact: Callable[[str], str]) -> Snapshot:
     every = (*seen.observations, *(seen.earlier.observations if seen.earlier is not None else ()))
     # stores and resolvers of most nodes hold the same, and are then one value
     distinct = {id(named): named for each in every for named in _named(each)}
-    names = {each.name for named in distinct.values() for each in named}
+    names = {each.name for named in distinct.values() for each in named if not _is_named_by_key(each)}
     names |= {each.server_name or "" for each in every if isinstance(each, ServerAnswers)}
     # all at once: there may be a hundred thousand, and hardly ever one such
     joined = "\n".join(names)
     return seen if redact(joined) == joined else with_texts(seen, cache(redact))
+
+
+def _is_named_by_key(named: StreamDirectory | AccountFile | StreamConfig) -> bool:
+    """Tell whether it is the file of an account's JWT, under the public key of that account."""
+    token = named.token if type(named) is AccountFile else None
+    return type(token) is Token and token.kind == "account" and named.name == f"{token.subject}.jwt"
 
 
 def names_in(observations: Iterable[Observation]) -> Iterator[str]:

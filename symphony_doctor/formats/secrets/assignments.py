@@ -121,7 +121,8 @@ def assigned(text: str) -> Iterator[Place]:
     """Yield the values after names of secrets, in order, disjoint."""
     end = 0
     for start, stop in _words(text):
-        if start < end:
+        # no value follows a line break, and after a comma only that of a header
+        if start < end or (text.startswith((",", "\n"), stop) and name_kind(text[start:stop]) < NameKind.HEADER):
             continue
         before = _NAME_BEFORE.match(text[max(0, start - 64) : start][::-1])
         first = start - (before.end() if before is not None else 0)

@@ -49,7 +49,7 @@ _RUN: Final = re.compile(rb"[A-Za-z0-9+/_-]{24,}")
 
 def runs(document: bytes) -> frozenset[bytes]:
     """Return each long run once, whole; twice as fast as a pattern finds them."""
-    return frozenset(run for run in set(document.translate(_DIVIDED).split()) if len(run) >= SHORTEST)
+    return frozenset([run for run in set(document.translate(_DIVIDED).split()) if len(run) >= SHORTEST])
 
 
 def is_run(text: bytes) -> bool:
@@ -174,7 +174,9 @@ def may_stand_alone(text: str) -> bool:
 
     It is ten times as fast as `find`, and true at times where that yields none.
     """
-    return any(True for search in (_by_form, partial(_escaped, search=_by_form)) for _ in search(text))
+    # none of them needs a quote or a line break to be found, and documents repeat most of what is between these
+    parts = "\n".join(dict.fromkeys(text.replace('"', "\n").split("\n")))
+    return any(True for search in (_by_form, partial(_escaped, search=_by_form)) for _ in search(parts))
 
 
 def _by_form(text: str) -> Iterator[SecretSpan]:

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
+from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets.assignments import Place, looks_random
 from symphony_doctor.formats.secrets.names import words
@@ -140,7 +141,8 @@ def tokens(text: str, runs: Iterable[bytes]) -> Iterator[Place]:
     """Yield tokens of services; ``runs`` are the long runs of letters and digits in the text."""
     # each run once: a log repeats itself
     joined = b"\n".join(runs).decode()
-    if joined and _BY_PREFIX.search(joined) is not None:
+    # of thousands of public keys, some begin as a token does
+    if joined and not all(nkey.is_public(match[0]) for match in _BY_PREFIX.finditer(joined)):
         yield from (match.span() for match in _BY_PREFIX.finditer(text))
     yield from _marked(text, _BY_MARK)
 

@@ -85,24 +85,24 @@ _PLAIN: Final = {state: Cell(state, _MARKS[state], str(state)) for state in Copy
 def matrix_of(overview: Overview) -> Matrix:
     """Return a row for each stream, those that lack something first."""
     states = {copy.state for copies in {each.copies for each in overview.streams} for copy in copies}
-    streams = len(overview.streams)
+    streams, faulty = len(overview.streams), sum(placement.is_faulty for placement in overview.streams)
+    rows = map(_row, overview.streams) if streams <= _MOST_APART else _shared(overview.streams, faulty)
     return Matrix(
         nodes=tuple(one_line(node.name) for node in overview.nodes),
-        rows=tuple(map(_row, overview.streams) if streams <= _MOST_APART else _shared(overview.streams)),
+        rows=tuple(rows),
         streams=streams,
-        faulty=sum(placement.is_faulty for placement in overview.streams),
+        faulty=faulty,
         legend=tuple((_PLAIN[state], _WORDS[state]) for state in CopyState if state in states),
     )
 
 
-def _shared(streams: Iterable[Placement]) -> Iterator[Row]:
-    every = tuple(streams)
-    is_each_named = sum(each.is_faulty for each in every) <= _MOST_APART
+def _shared(streams: Iterable[Placement], faulty: int) -> Iterator[Row]:
+    is_each_named = 0 < faulty <= _MOST_APART
     alike: dict[object, list[Placement]] = {}
     # thousands of streams have the same few placements
     places, cells = cache(_places), cache(_shared_cells)
-    for each in every:
-        own = each.stream if each.is_faulty and is_each_named else None
+    for each in streams:
+        own = each.stream if is_each_named and each.is_faulty else None
         copies = places(each.copies)
         trouble = (each.has_leader, each.elsewhere, each.unplaced)
         place = (own, each.account, each.account_name, each.storage, each.num_replicas, copies, trouble)

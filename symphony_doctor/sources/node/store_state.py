@@ -287,9 +287,10 @@ def _blocks(folder: str, files: FileSystem) -> Iterator[Evidence[bytes]]:
 
 def _in_several(nodes: Iterable[NodeFiles]) -> list[StreamDirectory]:
     """Choose replicated streams that several stores hold: the same ones on every node."""
+    stores = [node.stream_directories.value for node in nodes if isinstance(node.stream_directories, Seen)]
     counts: dict[tuple[str, str], tuple[int, StreamDirectory]] = {}
-    for node in nodes:
-        for each in node.stream_directories.value if isinstance(node.stream_directories, Seen) else ():
+    for store in stores if len(stores) > 1 else ():
+        for each in store:
             if each.config is not None and each.config.num_replicas > 1 and each.config.is_file:
                 count, _ = counts.get((each.account, each.name), (0, each))
                 counts[each.account, each.name] = count + 1, each
