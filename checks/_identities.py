@@ -101,7 +101,8 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     if unknown:
         return _read_stores(cluster, unknown)
     own = data_of(cluster, targets) - data_of(cluster, kept)
-    lost = tuple(sorted(key for key in own if not _stays(cluster, kept, targets, key)))
+    keeping = (name for name in targets if keeps_store(cluster, kept[0], _node(cluster, name)))
+    lost = tuple(sorted(own - _streams_of(cluster, keeping)))
     foreign = [name for name in targets if not keeps_store(cluster, source, _node(cluster, name))]
     # empty stores would outvote the only copy of the data
     at_once = len(foreign) >= cluster.majority and bool(_streams_of(cluster, kept))
@@ -128,14 +129,6 @@ def _read_stores(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
         f"Run symphony-doctor again once it can read the {verb(len(names), 'store', 'stores')} of {listing(names)}. "
         "The identity to keep depends on the data there",
         tuple(Command(("sudo", "ls", "-l", path_argument(storage_of(_node(cluster, name)))), name) for name in names),
-    )
-
-
-def _stays(cluster: Cluster, kept: tuple[str, ...], targets: Iterable[str], key: StreamKey) -> bool:
-    """Return whether a stream is in a store that its node keeps."""
-    return any(
-        node is not None and key in held_streams(node) and keeps_store(cluster, kept[0], node)
-        for node in map(cluster.node, targets)
     )
 
 
@@ -234,10 +227,10 @@ def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[Strea
 
 def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Iterable[StreamKey]) -> Iterator[Command]:
     """Yield the commands that restore streams, each on the host that has its backup."""
-    holders = [_node(cluster, name) for name in targets]
+    held = {name: held_streams(_node(cluster, name)) for name in targets}
     every = tuple(streams)
     for key in every[:_MOST_STREAMS]:
-        holder = next(node.name for node in holders if key in held_streams(node))
+        holder = next(name for name, there in held.items() if key in there)
         yield from step(
             f"Restore, with credentials that {source} accepts for account {owner(cluster, key.account)}",
             restore_stream(cluster, key),
@@ -250,4 +243,5 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
 
 def owner(cluster: Cluster, key: str) -> str:
     """Name an account in a heading: by its name, else by its key."""
-    return next((each.name for each in cluster.accounts if each.key == key and each.name), key)
+    account = cluster.account(key)
+    return account.name if account is not None and account.name else key

@@ -56,7 +56,8 @@ _MOST_STREAMS = 50
 
 def _owner(cluster: Cluster, key: str) -> str:
     """Name an account in a heading: by its name, else by its key."""
-    return next((each.name for each in cluster.accounts if each.key == key and each.name), short_key(key))
+    account = cluster.account(key)
+    return account.name if account is not None and account.name else short_key(key)
 
 
 _KEY = re.compile(r"A[A-Z2-7]{55}")
@@ -355,7 +356,10 @@ def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], 
     config = f"{_directory(_node(cluster, name))}nats.config"
     yield from step("1. Stop the server and remove the cluster block", STOP, open_file(config), node=name)
     yield from step("2. Start it alone", PREPARED_START, Command(("sleep", "10")), node=name)
-    for account in dict.fromkeys(each.account for each in streams):
+    by_account: dict[str, list[str]] = {}
+    for each in streams:
+        by_account.setdefault(each.account, []).append(each.name)
+    for account, own in by_account.items():
         folder = f"backup-{account[:8]}"
         server = own_server(cluster, name)
         yield from step(
@@ -363,11 +367,7 @@ def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], 
             *(
                 (Command(("nats", "backup", "account", folder, "-f", *server)),)
                 if is_new
-                else (
-                    nats("backup", "stream", name=each.name, options=(f"{folder}/{each.name}", *server))
-                    for each in streams
-                    if each.account == account
-                )
+                else (nats("backup", "stream", name=each, options=(f"{folder}/{each}", *server)) for each in own)
             ),
             node=name,
             account=account,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from symphony_doctor.api import (
     Certificate,
     Cluster,
@@ -109,13 +111,14 @@ def accounts_with_streams(cluster: Cluster) -> frozenset[str] | None:
     return frozenset(found | {stream.account for stream in cluster.streams}) if stored else None
 
 
-def account_holders(cluster: Cluster, key: str) -> tuple[str, ...]:
-    """Return the nodes that have a JWT of an account."""
-    return tuple(
-        node.name
-        for node in cluster.nodes
-        if isinstance(node.account_claims, Seen) and any(each.key == key for each in node.account_claims.value)
-    )
+def account_holders(cluster: Cluster, keys: Iterable[str]) -> dict[str, tuple[str, ...]]:
+    """Return the nodes that have a JWT of each of some accounts."""
+    holders: dict[str, dict[str, None]] = {key: {} for key in keys}
+    for node in cluster.nodes if holders else ():
+        for each in node.account_claims.value if isinstance(node.account_claims, Seen) else ():
+            if each.key in holders:
+                holders[each.key][node.name] = None
+    return {key: tuple(nodes) for key, nodes in holders.items()}
 
 
 def account_issuers(cluster: Cluster) -> dict[str, set[str]]:

@@ -53,16 +53,17 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
     copies = (stream for stream in cluster.streams if stream.config.mirror is not None or stream.config.sources)
     importers = sorted({stream.account for stream in copies if _is_from_elsewhere(stream)} & tokens.keys())
     lacking: dict[str, set[str]] = {}
+    holders = account_holders(cluster, (key for key in importers if tokens[key].imports == ()))
     for key in importers:
         imports = tokens[key].imports
         if imports == ():
-            yield _imports_nothing(cluster, key)
+            yield _imports_nothing(cluster, key, holders[key])
         for exporter, kind in imports or ():
             exports = tokens[exporter].exports if exporter in tokens else None
             if exports is not None and kind not in exports:
                 lacking.setdefault(exporter, set()).add(key)
-    for exporter, accounts in sorted(lacking.items()):
-        yield _exports_too_little(cluster, exporter, sorted(accounts))
+    for exporter, nodes in account_holders(cluster, sorted(lacking)).items():
+        yield _exports_too_little(cluster, exporter, nodes, sorted(lacking[exporter]))
 
 
 def _is_from_elsewhere(stream: Stream) -> bool:
@@ -71,34 +72,34 @@ def _is_from_elsewhere(stream: Stream) -> bool:
     return any(not prefix.startswith("$JS.") for prefix in prefixes)
 
 
-def _imports_nothing(cluster: Cluster, key: str) -> Finding:
+def _imports_nothing(cluster: Cluster, key: str, nodes: tuple[str, ...]) -> Finding:
     name = account_words(cluster, key)
     return Finding(
         title=f"Account {name} mirrors streams of another account, but its JWT has no imports",
         detail="Its mirrors receive no new messages.",
         subject=Subject("account", key),
-        nodes=account_holders(cluster, key),
-        evidence=_held(cluster, key, "imports from the other account", "no imports"),
+        nodes=nodes,
+        evidence=_held(nodes, key, "imports from the other account", "no imports"),
         remedies=(_restore(key, name, "imports"),),
         severity=Severity.WARNING,
     )
 
 
-def _exports_too_little(cluster: Cluster, exporter: str, importers: list[str]) -> Finding:
+def _exports_too_little(cluster: Cluster, exporter: str, nodes: tuple[str, ...], importers: list[str]) -> Finding:
     name = account_words(cluster, exporter)
     return Finding(
         title=f"Account {name} does not export what {plural(len(importers), 'account')} "
         f"{verb(len(importers), 'imports', 'import')} from it",
         detail=f"Mirrors in {listing((account_words(cluster, key) for key in importers), 5)} get no new messages.",
         subject=Subject("account", exporter),
-        nodes=account_holders(cluster, exporter),
-        evidence=_held(cluster, exporter, "exports of services and streams", "an export is missing"),
+        nodes=nodes,
+        evidence=_held(nodes, exporter, "exports of services and streams", "an export is missing"),
         remedies=(_restore(exporter, name, "exports"),),
     )
 
 
-def _held(cluster: Cluster, key: str, expected: str, actual: str) -> tuple[EvidenceEntry, ...]:
-    return tuple(EvidenceEntry(node, f"JWT of {key}", expected, actual) for node in account_holders(cluster, key))
+def _held(nodes: tuple[str, ...], key: str, expected: str, actual: str) -> tuple[EvidenceEntry, ...]:
+    return tuple(EvidenceEntry(node, f"JWT of {key}", expected, actual) for node in nodes)
 
 
 def _restore(key: str, name: str, what: str) -> Remedy:

@@ -15,8 +15,6 @@ from symphony_doctor.api import (
     Missing,
     Reason,
     Remedy,
-    Seen,
-    Server,
     Severity,
     Stream,
     Subject,
@@ -68,14 +66,18 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
             for node, seen in servers.items()
             if seen.value.account_connections is None
         )
+    clients = {node: dict(seen.value.account_connections or ()) for node, seen in sorted(servers.items())}
     for account in limited:
-        yield from _clients(cluster, account, servers, most_percent)
+        on = {node: counts[account.key] for node, counts in clients.items() if counts.get(account.key)}
+        yield from _clients(cluster, account, on, most_percent)
     streams: dict[str, list[Stream]] = {}
     for stream in cluster.streams:
         streams.setdefault(stream.account, []).append(stream)
+    locked = (each.key for each in cluster.accounts if each.token.max_connections == 0 and each.key in streams)
+    holders = account_holders(cluster, locked)
     for account in cluster.accounts:
-        if account.token.max_connections == 0 and account.key in streams:
-            yield _locked(cluster, account)
+        if account.key in holders:
+            yield _locked(cluster, account, holders[account.key])
         yield from _streams(cluster, account, streams.get(account.key, []), most_percent)
         yield from _consumers(cluster, account, streams.get(account.key, []), most_percent)
 
@@ -130,14 +132,8 @@ def _consumers(cluster: Cluster, account: Account, streams: list[Stream], most: 
             )
 
 
-def _clients(cluster: Cluster, account: Account, servers: dict[str, Seen[Server]], most: float) -> Iterator[Finding]:
+def _clients(cluster: Cluster, account: Account, on: dict[str, int], most: float) -> Iterator[Finding]:
     limit = account.token.max_connections
-    on = {
-        node: count
-        for node, seen in sorted(servers.items())
-        for key, count in seen.value.account_connections or ()
-        if key == account.key and count
-    }
     used = sum(on.values())
     if 100 * used >= most * limit:
         yield _finding(
@@ -158,12 +154,9 @@ def _clients(cluster: Cluster, account: Account, servers: dict[str, Seen[Server]
         )
 
 
-def _locked(cluster: Cluster, account: Account) -> Finding:
+def _locked(cluster: Cluster, account: Account, nodes: tuple[str, ...]) -> Finding:
     """Report an account that allows no connections: this can be a lock or a forgotten limit."""
-    none = tuple(
-        EvidenceEntry(node, f"JWT of {account.key}", "at least 1 connection", "0")
-        for node in account_holders(cluster, account.key)
-    )
+    none = tuple(EvidenceEntry(node, f"JWT of {account.key}", "at least 1 connection", "0") for node in nodes)
     found = _finding(
         cluster,
         account,

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import cache
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -298,7 +300,8 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     issuers = account_issuers(cluster)
     of_retired_keys = {account for accounts in retired_keys(cluster).values() for account in accounts}
     of_retired_keys |= {account for key in partly_listed_keys(cluster) for account in issuers[key]}
-    foreign = _foreign_accounts(cluster, issuers)
+    has_data = _data_test(cluster)
+    foreign = _foreign_accounts(cluster, issuers, has_data)
     for issuer, accounts in foreign.items():
         yield _of_another_operator(cluster, issuer, accounts)
     of_retired_keys |= {account for accounts in foreign.values() for account in accounts}
@@ -339,12 +342,14 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             remedies=(push_account(good[0][0], account, good[0][1]),)
             if good
-            else _without_valid(cluster, account, nodes, bad),
-            severity=None if good or _has_data(cluster, account) else Severity.WARNING,
+            else _without_valid(cluster, account, nodes, bad, has_data=has_data(account)),
+            severity=None if good or has_data(account) else Severity.WARNING,
         )
 
 
-def _foreign_accounts(cluster: Cluster, issuers: dict[str, set[str]]) -> dict[str, list[str]]:
+def _foreign_accounts(
+    cluster: Cluster, issuers: dict[str, set[str]], has_data: Callable[[str], bool]
+) -> dict[str, list[str]]:
     """Return keys of other operators that signed several accounts, all of them without data here."""
     operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
     foreign = {
@@ -352,19 +357,16 @@ def _foreign_accounts(cluster: Cluster, issuers: dict[str, set[str]]) -> dict[st
         for issuer, accounts in sorted(issuers.items())
         if len(accounts) > 1 and operators and not any(is_trusted(issuer, operator) for operator in operators)
     }
-    return {
-        issuer: accounts
-        for issuer, accounts in foreign.items()
-        if not any(_has_data(cluster, account) for account in accounts)
-    }
+    return {issuer: accounts for issuer, accounts in foreign.items() if not any(map(has_data, accounts))}
 
 
 def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> Finding:
     """Report the accounts of another cluster together: they have one cause."""
     held: dict[str, list[str]] = {}
+    keys = frozenset(accounts)
     for node in cluster.nodes:
         for file in node.account_files.value if isinstance(node.account_files, Seen) else ():
-            if file.account in accounts:
+            if file.account in keys:
                 held.setdefault(node.name, []).append(file.path(node.account_files.where))
     nodes = tuple(held)
     change = "set resolver.dir to a directory of this cluster alone"
@@ -405,18 +407,21 @@ def _move_aside(cluster: Cluster, files: Mapping[str, list[str]]) -> tuple[Comma
     return tuple(commands)
 
 
-def _has_data(cluster: Cluster, account: str) -> bool:
-    """Return whether streams of an account are known, or some node was not looked at."""
-    held = [each.account == account for node in cluster.nodes for each in held_streams(node)]
-    return any(held) or any(
+def _data_test(cluster: Cluster) -> Callable[[str], bool]:
+    """Return the test whether streams of an account are known, or some node was not looked at."""
+    is_unknown = any(
         not isinstance(node.stream_directories, Seen) and not node.stream_directories.is_absence
         for node in cluster.nodes
     )
+    owners = cache(lambda: {each.account for node in cluster.nodes for each in held_streams(node)})
+    return lambda account: is_unknown or account in owners()
 
 
-def _without_valid(cluster: Cluster, account: str, nodes: tuple[str, ...], paths: list[str]) -> tuple[Remedy, ...]:
+def _without_valid(
+    cluster: Cluster, account: str, nodes: tuple[str, ...], paths: list[str], *, has_data: bool
+) -> tuple[Remedy, ...]:
     """Renew the JWT of an account with data. Move a JWT without data aside, such as one of a former operator."""
-    if _has_data(cluster, account):
+    if has_data:
         return (
             Remedy(
                 f"Reissue the account's JWT with the operator of this cluster, save it as {account}.jwt, and push it",
@@ -464,6 +469,7 @@ def _files(
     values, gaps = known(cluster, lambda node: node.account_files)
     operators, more = known(cluster, lambda node: node.operator)
     files: dict[str, dict[str, tuple[AccountFile, OperatorIdentity | None]]] = {}
+    changing: list[Gap] = []
     same: dict[OperatorIdentity | None, OperatorIdentity | None] = {}
     for node, seen in values.items():
         operator = operators[node].value if node in operators else None
@@ -472,7 +478,7 @@ def _files(
             if file.is_unread:
                 continue  # reported once, for the whole directory
             if isinstance(file.token, Flaw) and file.token.reason == State.CONTRADICTORY.value:
-                more = (*more, Gap(node, Missing(State.CONTRADICTORY, file.token.detail, file.path(seen.where))))
+                changing.append(Gap(node, Missing(State.CONTRADICTORY, file.token.detail, file.path(seen.where))))
                 continue
             files.setdefault(file.account, {})[node] = (file, operator)
-    return files, gaps + more
+    return files, (*gaps, *more, *changing)

@@ -103,10 +103,17 @@ class Prediction:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self._forecasts: dict[tuple[Operation, tuple[str, ...]], Forecast] = {}
 
     def forecast(self, operation: Operation, nodes: Iterable[str]) -> Forecast:
         """Return what an operation on some nodes, by name or peer id, would cost."""
-        every = tuple(dict.fromkeys(nodes))
+        # thousands of findings can have the same step, and a forecast looks at all streams
+        step = (operation, tuple(dict.fromkeys(nodes)))
+        if step not in self._forecasts:
+            self._forecasts[step] = self._forecast(*step)
+        return self._forecasts[step]
+
+    def _forecast(self, operation: Operation, every: tuple[str, ...]) -> Forecast:
         losses: list[Loss] = []
         unknown: list[tuple[str, Missing]] = []
         if operation in {Operation.START, Operation.RESTART}:
@@ -383,8 +390,12 @@ class Prediction:
         key = StreamKey(stream.account, stream.name)
         if not self._has_leader or not all(map(_tells_streams, self._cluster.nodes)):
             return None
-        holders = [node.name for node in self._cluster.nodes if key in held_streams(node)]
+        holders = [name for name, held in self._held.items() if key in held]
         return holders[0] if len(holders) == 1 else None
+
+    @cached_property
+    def _held(self) -> Mapping[str, frozenset[StreamKey]]:
+        return {node.name: held_streams(node) for node in self._cluster.nodes}
 
     @cached_property
     def store_changes(self) -> Mapping[str, tuple[str, str]]:
@@ -432,11 +443,10 @@ class Prediction:
         """Nodes whose server starts under another name, with the streams that have no whole copy elsewhere."""
         renamed = {node.name for node in self._cluster.nodes if _is_renamed(node)}
         last = self.last_copies(renamed) if renamed else ()
+        elsewhere = {name: self._held_by_namesake(name) for name in sorted(renamed)}
         found = {
-            name: tuple(
-                key for key in last if self.peer(name) in self.copies[key] and key not in self._held_by_namesake(name)
-            )
-            for name in sorted(renamed)
+            name: tuple(key for key in last if self.peer(name) in self.copies[key] and key not in held)
+            for name, held in elsewhere.items()
         }
         # a node that is known by its address alone may be any peer
         is_certain = all(isinstance(node.server_name, Seen) for node in self._cluster.nodes)
