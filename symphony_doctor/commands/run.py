@@ -33,6 +33,7 @@ from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.changes import change_lines
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
+from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, write
@@ -79,16 +80,17 @@ async def keep_watching(
 ) -> Never:
     """Look every so many seconds until interrupted. A terminal is redrawn; elsewhere each change is a line.
 
-    ``look`` is given the hosts of the nodes: connections to them, and the JWTs that were read, last for all looks.
+    ``look`` is given the request and the hosts of the nodes. Connections, and what rarely changes, last for all looks.
     ``save`` writes each report to a file instead.
     """
     color = is_colored(color=color)
     before: Report | None = None
     changes: deque[str] = deque(maxlen=_MOST_CHANGES)
-    async with node_hosts(request.directories, request.environment) as hosts:
+    async with node_hosts(request.directories, request.environment) as hosts, Session() as session:
         while True:
             began, used = time.monotonic(), _processor_seconds()
-            report = await look(hosts=hosts)
+            report = await look(replace(request, session=session), hosts=hosts)
+            await session.tidy()
             lines = list(change_lines(before, report))
             changes.extend(lines if before is not None else ())
             if save is not None:
@@ -211,7 +213,7 @@ def command(
     repair_options = read_repair_options(**repairs, saved=saved)
     request = replace(request, repair_credentials=repair_options.credentials)
     known, problems, has_failed = new_secrets(), not_loaded(loaded), False
-    looking = partial(diagnose_cluster, request, rules, known, problems=problems)
+    looking = partial(diagnose_cluster, checks=rules, known=known, problems=problems)
     if fix:
         from symphony_doctor.workflows.repair import RepairSetting, look_and_repair
 
@@ -226,7 +228,7 @@ def command(
         save = partial(write, known=known, format_=format_, output=output, verbosity=verbosity) if output else None
         run_interruptible(keep_watching(looking, request, known, every=every, color=not no_color, save=save))
     else:
-        report = run_interruptible(looking(wait=wait or 0.0, stoppable=True))
+        report = run_interruptible(looking(request, wait=wait or 0.0, stoppable=True))
     report = narrow(report, baseline)
     write(report, known, format_=format_, output=output, color=not no_color, verbosity=-1 if quiet else verbose)
     return exit_status(report, Severity[fail_on.upper()], format_, has_failed_repair=has_failed)

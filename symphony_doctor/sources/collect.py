@@ -146,9 +146,8 @@ async def collect(
     rest: list[Observation] = [*given, *balancers, *_claims(request)]
     if not request.network:
         return [*await _with_states(files, nodes, hosts, request), *rest]
-    reading = Reading(
-        read_token, read_config, fingerprint, request.record, request.control, Pacer(is_gentle=request.is_gentle)
-    )
+    pacer = Pacer(is_gentle=request.is_gentle)
+    reading = Reading(read_token, read_config, fingerprint, request.record, request.control, pacer, request.session)
     if any(map(_is_pod, nodes)):
         from symphony_doctor.sources.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
 

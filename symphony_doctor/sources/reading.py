@@ -8,6 +8,7 @@ from typing import TypeAlias
 from msgspec import Struct, field
 
 from symphony_doctor.model.identity import Flaw, Token
+from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.progress import ProgressControl
@@ -21,7 +22,7 @@ class Reading(Struct, frozen=True):
 
     ``record`` is given every answer as it came.
 
-    ``control`` is told what is waited for.
+    ``control`` is told what is waited for. ``session`` is there if the same servers are asked repeatedly.
     """
 
     token: Callable[[str], Token | Flaw]
@@ -30,3 +31,4 @@ class Reading(Struct, frozen=True):
     record: Record | None = None
     control: ProgressControl = field(default_factory=ProgressControl)
     pacer: Pacer = field(default_factory=Pacer)
+    session: Session | None = None

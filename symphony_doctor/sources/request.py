@@ -12,6 +12,7 @@ from symphony_doctor.model.log import Log
 from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
+from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.progress import ProgressControl
@@ -57,6 +58,8 @@ class Request(Struct, frozen=True):
     """the image of debug pods; empty for that of each node, ``None`` if none may be started"""
     is_gentle: bool = False
     """pause between expensive requests"""
+    session: Session | None = None
+    """connections and responses that are kept from one diagnosis to the next"""
 
     @property
     def is_live(self) -> bool:

@@ -11,14 +11,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cache, partial
 from ipaddress import IPv4Address
-from typing import Final, cast
+from typing import Any, Final, cast
 from unittest import mock
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
-from nats.aio.client import Client
 
 from symphony_doctor.formats.certificates import parse_der, parse_pem, parse_signers
 from symphony_doctor.formats.nats.cluster_info import replica_count
@@ -69,6 +68,9 @@ class _Said:
     async def publish(self, _subject: str, _body: bytes, reply: str) -> None:
         pass
 
+    async def unsubscribe(self) -> None:
+        pass
+
     async def next_msg(self, timeout: float) -> _Message:  # noqa: ARG002, ASYNC109
         if not self._replies:
             raise TimeoutError
@@ -76,7 +78,7 @@ class _Said:
 
 
 def _connection(answers: Mapping[str, bytes], *replies: bytes) -> Connection:
-    return Connection(cast("Client", _Said(answers, replies)), "h:4222", SERVER, "A", Credentials(label="x"))
+    return Connection(cast("Any", _Said(answers, replies)), "h:4222", SERVER, "A", Credentials(label="x"))
 
 
 @cache

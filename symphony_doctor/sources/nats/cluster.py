@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
-from contextlib import AsyncExitStack
 from functools import partial
 
 from msgspec import Struct
@@ -30,6 +29,7 @@ from symphony_doctor.sources.nats.resolver import (
     resolver_accounts,
 )
 from symphony_doctor.sources.nats.server import ask
+from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.observation import Address, Observation, ResolverPack, ServerAnswers
 from symphony_doctor.sources.progress import INTERRUPTED
 from symphony_doctor.sources.reading import Reading
@@ -67,12 +67,9 @@ async def query_servers(
 
     ``tell`` is given what a server says of itself as soon as it is there.
     """
-    async with TaskGroup() as together:
-        inquiry = _Inquiry(together, credentials, reading, greetings, seconds, tell)
-        try:
-            return await inquiry.run(tuple(addresses))
-        finally:
-            await inquiry.close()
+    async with TaskGroup() as together, Session() as own:
+        inquiry = _Inquiry(together, reading.session or own, credentials, reading, greetings, seconds, tell)
+        return await inquiry.run(tuple(addresses))
 
 
 class _Inquiry:
@@ -81,6 +78,7 @@ class _Inquiry:
     def __init__(
         self,
         together: TaskGroup,
+        session: Session,
         credentials: Credentials,
         reading: Reading,
         greetings: Greetings,
@@ -88,13 +86,13 @@ class _Inquiry:
         tell: Told,
     ) -> None:
         self._tasks = together
+        self._session = session
         self._credentials = credentials
         self._reading = reading
         self._greetings = greetings
         self._seconds = seconds
         self._tell = tell
         self._connections: list[Connection] = []
-        self._open: list[AsyncExitStack] = []
         self._asked: dict[str, ServerAnswers] = {}
         self._heard: dict[str, ServerAnswers] = {}
         self._any_heard = asyncio.Event()
@@ -173,9 +171,6 @@ class _Inquiry:
             else reached
         )
 
-    async def close(self) -> None:
-        await asyncio.gather(*(each.aclose() for each in self._open), return_exceptions=True)
-
     async def _reach(self, address: Address) -> _Reached:
         deadline = self._reading.pacer.deadline(self._seconds)
         greeted = await self._greetings.of(address)
@@ -183,13 +178,13 @@ class _Inquiry:
             return _Reached(greeted, greeted.greeting)
         self._greeted.add(greeted.greeting.value.server_id)
         self._advertised.update(greeted.greeting.value.connect_urls)
-        stack = AsyncExitStack()
-        self._open.append(stack)
-        opening = connect(greeted.address, self._credentials, greeted.greeting.value, deadline, self._reading.record)
         try:
-            connection = await stack.enter_async_context(opening)
+            connection = await self._session.connection(
+                greeted.address, self._credentials, greeted.greeting.value, deadline
+            )
         except RefusedError as refused:
             return _Reached(greeted, refused.missing)
+        connection.record = self._reading.record
         self._connections.append(connection)
         if self._pack is None:
             self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, Deadline.after(self._seconds)))

@@ -7,7 +7,7 @@ import logging
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 import msgspec
@@ -37,7 +37,11 @@ logging.getLogger("asyncio").addFilter(lambda record: "eof_received" not in reco
 
 
 MOST = 256 * 1024 * 1024
-"""Bytes that one connection may bring; 50,000 streams with their configuration are a quarter of it."""
+"""Bytes that one connection may bring in one diagnosis; 50,000 streams with their configuration are a quarter of it."""
+
+
+_PING_SHARE = 0.2
+"""Of the time for a server, after which a kept connection without a PONG is replaced."""
 
 
 class _Bounded(TcpTransport):
@@ -45,12 +49,12 @@ class _Bounded(TcpTransport):
 
     def __init__(self) -> None:
         super().__init__()  # type: ignore[no-untyped-call] # the library has no annotation there
-        self._left = MOST
+        self.left = MOST
 
     async def read(self, buffer_size: int) -> bytes:
         data = bytes(await super().read(buffer_size))
-        self._left -= len(data)
-        if self._left < 0:
+        self.left -= len(data)
+        if self.left < 0:
             self.abort()  # not every version of the client closes it then
             raise ConnectionAbortedError(f"more than {MOST:,} bytes")
         return data
@@ -99,6 +103,11 @@ class _Client(Client):
             if task is not None:
                 task.cancel()
 
+    def reset_bound(self) -> None:
+        """Let ``MOST`` bytes come from now on."""
+        for each in self._bounded:
+            each.left = MOST
+
     def forget_seed(self) -> None:
         """Forget the nkey seed, which the client would keep as long as the connection lasts."""
         self._nkeys_seed_str = None
@@ -123,17 +132,14 @@ async def connect(
     credentials: Credentials,
     greeting: Greeting,
     deadline: Deadline,
-    record: Record | None = None,
 ) -> AsyncIterator[Connection]:
     """Connect to one server and prove that the credentials are the system account's.
 
-    ``record`` is given every answer. Raises ``RefusedError``: denied, timed out or unreachable.
+    Raises ``RefusedError``: denied, timed out or unreachable.
     """
     client = _Client()
     try:
-        connection = await _open(client, address, credentials, greeting, deadline)
-        connection.record = record
-        yield connection
+        yield await _open(client, address, credentials, greeting, deadline)
     finally:
         # a clean close waits for a flush that a hung server never answers
         try:
@@ -244,11 +250,12 @@ class Connection:
     """A connection of the system account to one server.
 
     ``names`` are given where the user may only send requests to all servers: by id, the names of those that are known.
+    ``record`` is given every answer.
     """
 
     def __init__(
         self,
-        client: Client,
+        client: _Client,
         address: str,
         server_id: str,
         account: str,
@@ -262,6 +269,16 @@ class Connection:
         self.account = account
         self.names = names
         self.record: Record | None = None
+
+    async def resume(self, deadline: Deadline) -> bool:
+        """Tell whether another diagnosis can use the connection: a firewall may have dropped it without notice."""
+        self._client.reset_bound()
+        try:
+            async with asyncio.timeout(deadline.remaining * _PING_SHARE):
+                await self._client.flush()
+        except (TimeoutError, OSError, nats.errors.Error):
+            return False
+        return self._client.is_connected
 
     async def ask(
         self,
@@ -336,18 +353,21 @@ class Connection:
             return Seen(reply.data, subject)
         return missing
 
-    async def gather(self, subject: str, enough: Callable[[list[bytes]], bool], deadline: Deadline) -> list[bytes]:
+    async def gather(
+        self, subject: str, enough: Callable[[list[bytes]], bool], deadline: Deadline, body: bytes = b""
+    ) -> list[bytes]:
         """Publish a request and collect replies until ``enough`` of them are there or time is over."""
         inbox = self._client.new_inbox()
         replies: list[bytes] = []
-        try:
+        # what is missing shows in what was collected
+        with suppress(OSError, nats.errors.Error):
             subscription = await self._client.subscribe(inbox)
-            await self._client.publish(subject, b"", reply=inbox)
-            while not enough(replies):
-                message = await subscription.next_msg(timeout=max(0.001, deadline.remaining))
-                if message.headers and message.headers.get("Status") == "503":
-                    break
-                replies.append(message.data)
-        except (TimeoutError, OSError, nats.errors.Error):
-            pass  # what is missing shows in what was collected
+            await self._client.publish(subject, body, reply=inbox)
+            with suppress(TimeoutError):
+                while not enough(replies):
+                    message = await subscription.next_msg(timeout=max(0.001, deadline.remaining))
+                    if message.headers and message.headers.get("Status") == "503":
+                        break
+                    replies.append(message.data)
+            await subscription.unsubscribe()
         return replies

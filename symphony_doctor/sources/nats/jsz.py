@@ -15,10 +15,12 @@ from symphony_doctor.model.jetstream import (
     JetStream,
     MetaView,
     Replica,
+    StreamConfig,
     StreamState,
     UpstreamState,
 )
 from symphony_doctor.sources.nats.monitoring import Time, Whole, counted
+from symphony_doctor.sources.nats.session import StreamConfigs
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
 _NANOSECONDS = 1e9
@@ -212,10 +214,16 @@ def _unheard(consumer: _ConsumerDetail) -> Iterator[str]:
 
 
 class JszPages:
-    """The JSZ of one server, joined page by page: all of the JSON would take several times the memory of its values."""
+    """The JSZ of one server, joined page by page: all of the JSON would take several times the memory of its values.
 
-    def __init__(self, read_config: StreamConfigReader) -> None:
+    With ``known`` configurations, the pages need none. ``lacks_configs`` tells that a stream was not among them.
+    """
+
+    def __init__(self, read_config: StreamConfigReader, known: StreamConfigs | None = None) -> None:
         self._read_config = read_config
+        self._known = known
+        self.needs_configs = known is None
+        self.lacks_configs = False
         self._first: Jsz | None = None
         self._accounts: list[str] = []
         self._streams: list[StreamState] = []
@@ -269,13 +277,22 @@ class JszPages:
             found = self._replicas[key] = _replicas(replicas)
         return found
 
+    def _config(self, account: str, stream: _StreamDetail) -> tuple[StreamConfig, int]:
+        if self._known is not None:
+            known = self._known.get((account, stream.name))
+            if known is not None:
+                return known
+            self.lacks_configs = True
+        data = bytes(stream.config)
+        return self._read_config.answered(data, stream.name), _needed_level(data)
+
     def _stream(self, account: str, stream: _StreamDetail) -> StreamState:
         cluster, state = stream.cluster or _NO_CLUSTER, stream.state
-        config = bytes(stream.config)
+        config, level = self._config(account, stream)
         upstreams = ((stream.mirror,) if stream.mirror else ()) + (stream.sources or ())
         return StreamState(
             account=account,
-            config=self._read_config.answered(config, stream.name),
+            config=config,
             created_at=stream.created.timestamp() if stream.created else 0.0,
             leader=intern(cluster.leader),
             raft_group=intern(stream.stream_raft_group or cluster.raft_group),
@@ -288,7 +305,7 @@ class JszPages:
             first_at=max(0.0, state.first_ts.timestamp()) if state.first_ts else 0.0,
             last_at=max(0.0, state.last_ts.timestamp()) if state.last_ts else 0.0,
             consumers=counted(state.consumer_count),
-            api_level=_needed_level(config),
+            api_level=level,
             upstreams=tuple(map(_upstream, upstreams)),
         )
 

@@ -1,6 +1,9 @@
 """Queries to the account resolvers of a cluster: their accounts and JWTs."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import reduce
+from hashlib import sha256
+from operator import xor
 from typing import TypeVar
 
 import msgspec
@@ -11,6 +14,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import Connection
+from symphony_doctor.sources.nats.session import KnownTokens
 from symphony_doctor.sources.observation import ResolverPack, ServerAnswers
 from symphony_doctor.sources.reading import Reading
 
@@ -155,20 +159,29 @@ async def _broadcast(
 
 
 async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadline) -> ResolverPack:
-    """Fetch every account JWT from whichever resolver answers (accounts.go: an empty reply is the last)."""
+    """Fetch every account JWT from whichever resolver answers (accounts.go: an empty reply is the last).
+
+    If the request contains the digest of all its JWTs, a resolver sends only that empty reply.
+    """
     if connection.names is not None:
         return ResolverPack(Missing.of(Reason.NOT_ALLOWED, "CLAIMS.PACK"))
+    session = reading.session
+    known = session.tokens if session is not None else None
     replies = await connection.gather(
-        "$SYS.REQ.CLAIMS.PACK", lambda replies: bool(replies) and not replies[-1], deadline
+        "$SYS.REQ.CLAIMS.PACK",
+        lambda replies: bool(replies) and not replies[-1],
+        deadline,
+        known.digest if known is not None else b"",
     )
     if not replies or replies[-1]:
         return ResolverPack(
             Missing.of(Reason.TIMED_OUT, "CLAIMS.PACK", "while reading the account JWTs from the resolvers")
         )
-    tokens = []
-    for reply in replies[:-1]:
-        _, _, text = reply.decode("ascii", "replace").partition("|")
-        token = reading.token(text)
-        if isinstance(token, Token):
-            tokens.append(token)
-    return ResolverPack(Seen(tuple(tokens), "CLAIMS.PACK"))
+    if known is not None and len(replies) == 1:
+        return ResolverPack(Seen(known.tokens, "CLAIMS.PACK"))
+    found = (reading.token(reply.decode("ascii", "replace").partition("|")[2]) for reply in replies[:-1])
+    tokens = tuple(each for each in found if isinstance(each, Token))
+    if session is not None:
+        digests = (int.from_bytes(sha256(reply.partition(b"|")[2]).digest()) for reply in replies[:-1])
+        session.tokens = KnownTokens(reduce(xor, digests, 0).to_bytes(sha256().digest_size), tokens)
+    return ResolverPack(Seen(tokens, "CLAIMS.PACK"))

@@ -20,6 +20,7 @@ from symphony_doctor.sources.files.partial_read import partly
 from symphony_doctor.sources.nats import jsz
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import OWN_NAME, Connection
+from symphony_doctor.sources.nats.session import KnownConfigs
 from symphony_doctor.sources.observation import ServerAnswers
 from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.reading import Reading
@@ -79,7 +80,7 @@ async def ask(
         _health(way, server_id, reading.pacer, deadline),
         _lost_clients(way, server_id, reading, deadline),
         # last, as a server answers one question after the other, and this is the long one
-        _jetstream(way, server_id, reading, deadline, who or f"server {server_id[:8]}"),
+        _current_jetstream(way, server_id, reading, deadline, who or f"server {server_id[:8]}"),
     )
     return ServerAnswers(
         "",
@@ -117,15 +118,24 @@ async def _lost_clients(
 _Raftz = dict[str, dict[str, answers.RaftGroup]]
 
 
+async def _raft_group(way: Connection, server_id: str, deadline: Deadline) -> Evidence[answers.RaftGroup | None]:
+    """Return the meta group as RAFTZ has it; ``None`` if the server has none."""
+
+    def meta(raftz: _Raftz) -> answers.RaftGroup | None:
+        return next((account["_meta_"] for account in raftz.values() if "_meta_" in account), None)
+
+    return await way.ask(server_id, "RAFTZ", _Raftz, meta, deadline, group="_meta_")
+
+
 async def _meta_group(way: Connection, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
     """Return the meta group; where changes wait to be applied, ask again until one was, or for ``_APPLIES_WITHIN``."""
     first: answers.RaftGroup | None = None
     until = time.monotonic() + min(_APPLIES_WITHIN, deadline.remaining / 2)
     while True:
-        found = await way.ask(server_id, "RAFTZ", _Raftz, _itself, deadline, group="_meta_")
+        found = await _raft_group(way, server_id, deadline)
         if isinstance(found, Missing):
             return found if first is None else Seen(answers.meta_group(first), "RAFTZ")
-        group = next((account["_meta_"] for account in found.value.values() if "_meta_" in account), None)
+        group = found.value
         if group is None:
             return Missing.of(Reason.LACKS, "RAFTZ", "meta group: JetStream is standalone or off", "the server")
         first = first or group
@@ -137,11 +147,45 @@ async def _meta_group(way: Connection, server_id: str, deadline: Deadline) -> Ev
         return Seen(replace(answers.meta_group(group), stuck_changes=stuck), found.where)
 
 
+async def _current_jetstream(
+    way: Connection, server_id: str, reading: Reading, deadline: Deadline, who: str
+) -> Evidence[JetStream]:
+    """Return the streams. A session asks for their configurations only after the meta group has applied a change."""
+    ask_for = partial(_jetstream, way, server_id, reading, deadline, who)
+    if reading.session is None:
+        return await ask_for(jsz.JszPages(reading.stream_config))
+    index = await _applied_index(way, server_id, deadline)
+    known = reading.session.configs.get(server_id)
+    if known is not None and known.index == index:
+        pages = jsz.JszPages(reading.stream_config, known.configs)
+        found = await ask_for(pages)
+        # a server that has stopped responding would not respond to a second request either
+        if not pages.lacks_configs and await _applied_index(way, server_id, deadline) in {index, None}:
+            return found
+    found = await ask_for(jsz.JszPages(reading.stream_config))
+    if index is not None and index > 0 and isinstance(found, Seen) and found.lacking is None:
+        configs = {(each.account, each.config.name): (each.config, each.api_level) for each in found.value.streams}
+        reading.session.configs[server_id] = KnownConfigs(index, configs)
+    return found
+
+
+async def _applied_index(way: Connection, server_id: str, deadline: Deadline) -> int | None:
+    """Return the last entry of the meta group that a server has applied; ``None`` if that is unknown.
+
+    While it applies further entries, its configurations are those of no single one: the result is negative then.
+    """
+    found = await _raft_group(way, server_id, deadline)
+    group = found.value if isinstance(found, Seen) else None
+    if group is None or not group.applied:
+        return None
+    return group.applied if group.applied >= group.committed else -1
+
+
 async def _jetstream(
-    way: Connection, server_id: str, reading: Reading, deadline: Deadline, who: str = ""
+    way: Connection, server_id: str, reading: Reading, deadline: Deadline, who: str, pages: jsz.JszPages
 ) -> Evidence[JetStream]:
     """Ask page after page; those that arrived are kept where the next one does not."""
-    pages, number = jsz.JszPages(reading.stream_config), 0
+    number = 0
     while True:
         number += 1
         of = f" of {max(1, -(-pages.total // PAGE))}" if number > 1 else ""
@@ -149,7 +193,8 @@ async def _jetstream(
             async with reading.pacer.round(("streams", number)):
                 page = await way.ask(
                     server_id, "JSZ", jsz.Jsz, _itself, deadline,
-                    accounts=True, streams=True, config=True, raft=True, offset=pages.accounts, limit=PAGE,
+                    accounts=True, streams=True, config=pages.needs_configs, raft=True,
+                    offset=pages.accounts, limit=PAGE,
                 )  # fmt: skip
         if isinstance(page, Missing):
             if number == 1:

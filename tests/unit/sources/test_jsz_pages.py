@@ -46,7 +46,7 @@ class Server:
 def ask(server: Server) -> Evidence[Any]:
     way: Any = server
     reading = Reading(lambda _: Flaw("", ""), StreamConfigReader(str), str)
-    return asyncio.run(server_questions._jetstream(way, "N1", reading, Deadline.after(5)))
+    return asyncio.run(server_questions._current_jetstream(way, "N1", reading, Deadline.after(5), "n1"))
 
 
 @pytest.mark.parametrize("count", [0, 1, PAGE - 1, PAGE, PAGE + 1, 2 * PAGE, 2 * PAGE + 3])

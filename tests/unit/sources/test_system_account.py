@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import cast
+from typing import Any, cast
 
 import pytest
-from nats.aio.client import Client
 
 from symphony_doctor.model.evidence import Seen, State
 from symphony_doctor.model.server import Greeting
@@ -138,7 +137,7 @@ class Endless:
 
 
 def test_a_server_with_pages_without_end_is_ended_by_the_deadline() -> None:
-    way = Connection(cast("Client", Endless()), "h:4222", "NONE", "A", Credentials(label="x"))
+    way = Connection(cast("Any", Endless()), "h:4222", "NONE", "A", Credentials(label="x"))
     reading = Reading(TokenReader(), StreamConfigReader(str), str)
 
     async def ask() -> ServerAnswers:

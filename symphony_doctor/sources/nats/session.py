@@ -1,0 +1,87 @@
+"""Connections of the system account, and responses that rarely change: ``--watch`` keeps them between diagnoses."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, Final, Self, TypeAlias
+
+from msgspec import Struct
+
+from symphony_doctor.model.identity import Token
+from symphony_doctor.model.jetstream import StreamConfig
+from symphony_doctor.model.server import Greeting
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.nats.credentials import Credentials
+
+if TYPE_CHECKING:
+    from symphony_doctor.sources.nats.connection import Connection
+
+LIFETIME: Final = 600.0
+"""Seconds after which everything is dropped: only a new login shows that a server still accepts one."""
+
+StreamConfigs: TypeAlias = Mapping[tuple[str, str], tuple[StreamConfig, int]]
+"""By account and name of a stream: its configuration, and the API level that it needs."""
+
+
+class KnownTokens(Struct, frozen=True):
+    """The JWTs of a resolver; ``digest`` is the XOR of their SHA-256 digests, as in nats-server's dirstore.go."""
+
+    digest: bytes
+    tokens: tuple[Token, ...]
+
+
+class KnownConfigs(Struct, frozen=True):
+    """The stream configurations of a server, read after it had applied entry ``index`` of the meta group."""
+
+    index: int
+    configs: StreamConfigs
+
+
+class Session:
+    """Connections by address, the JWTs of the resolvers, and stream configurations by the id of their server."""
+
+    def __init__(self) -> None:
+        self.tokens: KnownTokens | None = None
+        self.configs: dict[str, KnownConfigs] = {}
+        self._connections: dict[tuple[str, str], Connection] = {}
+        self._open: dict[tuple[str, str], AsyncExitStack] = {}
+        self._used: set[tuple[str, str]] = set()
+        self._began = time.monotonic()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._close(set(self._open))
+
+    async def connection(
+        self, address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline
+    ) -> Connection:
+        """Return the connection to the server that has just greeted at an address. Raises ``RefusedError``."""
+        from symphony_doctor.sources.nats.connection import connect  # noqa: PLC0415 - it imports the client
+
+        key = (address, credentials.label)
+        self._used.add(key)
+        kept = self._connections.get(key)
+        if kept is not None and kept.server_id == greeting.server_id and await kept.resume(deadline):
+            return kept
+        await self._close({key})
+        stack = self._open[key] = AsyncExitStack()
+        self._connections[key] = await stack.enter_async_context(connect(address, credentials, greeting, deadline))
+        return self._connections[key]
+
+    async def tidy(self) -> None:
+        """Close the connections that were not used since the last call; after ``LIFETIME``, drop everything."""
+        if time.monotonic() - self._began >= LIFETIME:
+            self.tokens, self.configs, self._used, self._began = None, {}, set(), time.monotonic()
+        unused, self._used = self._open.keys() - self._used, set()
+        await self._close(unused)
+
+    async def _close(self, keys: set[tuple[str, str]]) -> None:
+        for key in keys:
+            self._connections.pop(key, None)
+        stacks = [self._open.pop(key) for key in keys if key in self._open]
+        await asyncio.gather(*(each.aclose() for each in stacks), return_exceptions=True)
