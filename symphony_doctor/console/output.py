@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
@@ -49,18 +49,36 @@ def check_writable(path: Path) -> None:
 
 
 def write_clean(
-    document: str, known: Secrets, output: Path | None = None, *, form: Form = Form.PLAIN, masked: int = 0
+    document: str | Iterable[str],
+    known: Secrets,
+    output: Path | None = None,
+    *,
+    form: Form = Form.PLAIN,
+    masked: int = 0,
 ) -> None:
     """Write to standard output or to a file; a secret that this run has read is masked, and that is said.
 
-    ``masked`` is in how many places of the document that was done before.
+    A large document can come in parts, each with whole texts. ``masked`` is in how many places of the document
+    secrets were masked before.
     """
-    document, count = known.clean(document, form)
-    warn_of_masked("report", masked + count)
-    if output is None:
-        print_document(document)
-    else:
-        write_file(output, document)
+
+    def clean(parts: Iterable[str]) -> Iterator[str]:
+        places, last = masked, ""
+        for part in parts:
+            if last:
+                yield last
+            last, count = known.clean(part, form)
+            places += count
+        # before the last part: a terminal ends with the verdict
+        warn_of_masked("report", places)
+        yield last
+
+    parts = clean((document,) if isinstance(document, str) else document)
+    if output is not None:
+        _write_file(output, parts)
+        return
+    for part in parts:
+        print_document(part)
 
 
 def warn_of_masked(what: str, places: int) -> None:
@@ -88,13 +106,14 @@ def discard_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def write_file(path: Path, document: str) -> None:
+def _write_file(path: Path, parts: Iterable[str]) -> None:
     """Write a file so that its readers see the old content or the new, never a part; raise ``UsageError``."""
     try:
         if _is_written_in_place(path):
-            path.write_text(document, encoding="utf-8")
+            with path.open("w", encoding="utf-8") as file:
+                file.writelines(parts)
         else:
-            _replace(path.resolve(), document)
+            _replace(path.resolve(), parts)
     except OSError as error:
         raise UsageError(f"--output: {path}: {os_error_message(error)}") from None
 
@@ -107,9 +126,9 @@ def _is_written_in_place(path: Path) -> bool:
         return False
 
 
-def _replace(path: Path, document: str) -> None:
+def _replace(path: Path, parts: Iterable[str]) -> None:
     with replace_file(path) as file:
-        file.write(document.encode())
+        file.writelines(map(str.encode, parts))
         os.fchmod(file.fileno(), stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o666 & ~_umask())
 
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, TypeAlias
 
-import msgspec
 from msgspec import Struct, field
 
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity, Subject
@@ -20,6 +20,7 @@ from symphony_doctor.model.report import (
     ReportedFinding,
     Status,
 )
+from symphony_doctor.reports.json_parts import json_parts
 
 SeverityV1: TypeAlias = Literal["critical", "error", "warning", "info"]
 
@@ -231,9 +232,14 @@ class ReportV1(Struct, frozen=True):
 
 def to_json(report: Report) -> str:
     """Return the report as an indented document in ASCII; a terminal finds nothing in it to obey."""
-    # the standard library indents in Python, which takes twice as long
-    document = json.dumps(convert(report), default=_members, allow_nan=False)
-    return without_commands(msgspec.json.format(document, indent=2)) + "\n"
+    return "".join(to_json_parts(report))
+
+
+def to_json_parts(report: Report) -> Iterator[str]:
+    """Yield the same document in parts, as ``json_parts`` does."""
+    frame = _with_findings(report, [])
+    parts = json_parts(frame, "findings", report.findings, _finding, default=_members, allow_nan=False)
+    return map(without_commands, parts)
 
 
 def schema() -> dict[str, Any]:
@@ -247,6 +253,10 @@ def schema() -> dict[str, Any]:
 
 def convert(report: Report) -> ReportV1:
     """Convert the model to the classes of the schema."""
+    return _with_findings(report, [_finding(found) for found in report.findings])
+
+
+def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
     at = datetime.fromtimestamp(report.generated_at, UTC).isoformat(timespec="seconds")
     return ReportV1(
         schema=SCHEMA,
@@ -255,7 +265,7 @@ def convert(report: Report) -> ReportV1:
         cluster=ClusterV1(writable(report.cluster_name), [_node(node) for node in report.nodes]),
         summary=_summary(report),
         checks=[_check(result) for result in report.results],
-        findings=[_finding(found) for found in report.findings],
+        findings=findings,
         problems=writable_all(report.problems),
         unseen=writable_all(report.unseen),
         since=_since(report.since) if report.since else None,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
 from typing import Any, Final
@@ -15,6 +14,7 @@ from symphony_doctor.model.jetstream import Consumer, Stream
 from symphony_doctor.model.overview import FAULTY, Copy, CopyState, Placement
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.reports._words import ascii_only, one_line, plural, shorten
+from symphony_doctor.reports.json_parts import json_parts
 
 SCHEMA: Final = "symphony-doctor/streams/v1"
 
@@ -132,8 +132,8 @@ def size_words(size: int) -> str:
     return f"{size} B"
 
 
-def streams_json(cluster: Cluster, rows: Iterable[StreamRow]) -> str:
-    """Return the streams as JSON: sizes in bytes, lag in operations, ``None`` for what is not known.
+def streams_json(cluster: Cluster, rows: tuple[StreamRow, ...]) -> Iterator[str]:
+    """Yield the streams as JSON, in parts: sizes in bytes, lag in operations, ``None`` for what is not known.
 
     ``consumers`` are those that were read: of a server with more than ten thousand there are none.
     """
@@ -142,11 +142,11 @@ def streams_json(cluster: Cluster, rows: Iterable[StreamRow]) -> str:
     for node in cluster.nodes:
         for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
             consumers.setdefault((each.account, each.stream), []).append(_consumer(each))
-    streams = [
-        _document(row, nodes) | {"consumers": consumers.get((row.stream.account, row.stream.name), [])} for row in rows
-    ]
-    document = {"schema": SCHEMA, "nodes": nodes, "streams": streams}
-    return json.dumps(document, indent=2) + "\n"
+
+    def stream(row: StreamRow) -> dict[str, Any]:
+        return _document(row, nodes) | {"consumers": consumers.get((row.stream.account, row.stream.name), [])}
+
+    return json_parts({"schema": SCHEMA, "nodes": nodes, "streams": []}, "streams", rows, stream)
 
 
 def _consumer(consumer: Consumer) -> dict[str, Any]:

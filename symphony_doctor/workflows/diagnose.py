@@ -160,6 +160,11 @@ def write(
     """Write the report to standard output or to a file; a secret that this run has read is masked in it."""
     # before it is a document: there, lines are broken, and a secret with them
     report, masked = known.clean_value(report)
+    if format_ == "json":
+        from symphony_doctor.reports.json_v1 import to_json_parts
+
+        write_clean(to_json_parts(report), known, output, form=FORMS[format_], masked=masked)
+        return
     terminal = output is None and sys.stdout.isatty()
     document = FORMATS[format_](
         report,

@@ -75,14 +75,14 @@ def test_a_stream_with_too_few_replicas_is_marked() -> None:
 )
 def test_filters(chosen: Filter, names: set[str]) -> None:
     cluster = with_one_replica(healthy())
-    document = json.loads(streams_json(cluster, stream_rows(cluster, placements_of(cluster), chosen)))
+    document = json.loads("".join(streams_json(cluster, stream_rows(cluster, placements_of(cluster), chosen))))
     assert {each["name"] for each in document["streams"]} == names
 
 
 def test_streams_as_json_have_wanted_and_had() -> None:
     cluster = with_one_replica(healthy())
     rows = stream_rows(cluster, placements_of(cluster), Filter(names=("KV_alone",)))
-    (stream,) = json.loads(streams_json(cluster, rows))["streams"]
+    (stream,) = json.loads("".join(streams_json(cluster, rows)))["streams"]
     assert (stream["replicas_wanted"], stream["replicas"]) == (3, 1)
     assert (stream["leaders"], stream["faulty"]) == (["node1"], True)
     # its leader says that it has it, and its directory is not there
