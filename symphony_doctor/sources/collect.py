@@ -147,7 +147,9 @@ async def collect(
     if not request.network:
         return [*await _with_states(files, nodes, hosts, request), *rest]
     pacer = Pacer(is_gentle=request.is_gentle)
-    reading = Reading(read_token, read_config, fingerprint, request.record, request.control, pacer, request.session)
+    reading = Reading(
+        read_token, read_config, fingerprint, request.record, request.control, pacer, request.session, request.earlier
+    )
     if any(map(_is_pod, nodes)):
         from symphony_doctor.sources.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
 

@@ -7,9 +7,12 @@ from typing import TypeAlias
 
 from msgspec import Struct, field
 
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Flaw, Token
+from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
+from symphony_doctor.sources.observation import Sample
 from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.progress import ProgressControl
 
@@ -32,3 +35,10 @@ class Reading(Struct, frozen=True):
     control: ProgressControl = field(default_factory=ProgressControl)
     pacer: Pacer = field(default_factory=Pacer)
     session: Session | None = None
+    earlier: Sample | None = None
+
+    def earlier_streams(self, server_id: str) -> tuple[StreamState, ...]:
+        """Return the streams that a server reported in the earlier sample."""
+        every = self.earlier.observations if self.earlier is not None else ()
+        found = (each.jetstream for each in every if each.server_id == server_id)
+        return next((each.value.streams for each in found if isinstance(each, Seen)), ())

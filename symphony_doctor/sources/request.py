@@ -14,7 +14,7 @@ from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.observation import Address
+from symphony_doctor.sources.observation import Address, Sample
 from symphony_doctor.sources.progress import ProgressControl
 
 
@@ -60,6 +60,8 @@ class Request(Struct, frozen=True):
     """pause between expensive requests"""
     session: Session | None = None
     """connections and responses that are kept from one diagnosis to the next"""
+    earlier: Sample | None = None
+    """the first sample, while a later one is taken"""
 
     @property
     def is_live(self) -> bool:

@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from itertools import zip_longest
 
 from msgspec.structs import replace
 
@@ -51,9 +50,7 @@ async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapsho
     earlier, observations = await _earlier(request, known, hosts)
     began = time.time()
     if observations is None:
-        observations = await _settled(request, known, hosts)
-    if earlier is not None:
-        earlier = replace(earlier, observations=tuple(sharing_streams(earlier.observations, observations)))
+        observations = await _settled(replace(request, earlier=earlier), known, hosts)
     _learn(known, observations)
     now = without_secrets(
         Snapshot(
@@ -76,21 +73,6 @@ async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapsho
         files=now.files or before.files,
         observations=(*before.observations, *now.observations),
     )
-
-
-def sharing_streams(earlier: Iterable[ServerAnswers], observations: Iterable[Observation]) -> Iterator[ServerAnswers]:
-    """Yield earlier answers which share the streams that have not changed since: most of a large cluster."""
-    later = {each.server_id: each for each in observations if isinstance(each, ServerAnswers)}
-    for each in earlier:
-        now = later.get(each.server_id)
-        if now is None or not isinstance(each.jetstream, Seen) or not isinstance(now.jetstream, Seen):
-            yield each
-            continue
-        former, latest = each.jetstream.value.streams, now.jetstream.value.streams
-        # both are in the order of the accounts; after a stream that was added or deleted nothing is shared
-        pairs = zip_longest(former, latest[: len(former)])
-        streams = tuple(after if after == before else before for before, after in pairs)
-        yield replace(each, jetstream=replace(each.jetstream, value=replace(each.jetstream.value, streams=streams)))
 
 
 def _learn(known: Secrets, observations: Iterable[Observation]) -> None:
@@ -127,7 +109,9 @@ async def _earlier(
     again = replace(request, logs=(), load_balancers=(), record=None, keep_log=None)
     for _ in range(request.samples - 1 if request.network else 0):
         at = time.time()
-        seen = await collect(again, known.fingerprint, hosts, known.redact, partial(_learn, known))
+        seen = await collect(
+            replace(again, earlier=first), known.fingerprint, hosts, known.redact, partial(_learn, known)
+        )
         if request.control.is_over:
             return first, seen
         first = first or Sample(at, tuple(each for each in seen if isinstance(each, ServerAnswers)))

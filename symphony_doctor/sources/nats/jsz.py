@@ -4,11 +4,13 @@ Only what is used is declared; unknown fields are ignored, a wrong type is an er
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
+from operator import attrgetter
 from sys import intern
 
 import msgspec
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from symphony_doctor.model.jetstream import (
     Consumer,
@@ -217,9 +219,13 @@ class JszPages:
     """The JSZ of one server, joined page by page: all of the JSON would take several times the memory of its values.
 
     With ``known`` configurations, the pages need none. ``lacks_configs`` tells that a stream was not among them.
+    Streams share their values with those of an ``earlier`` sample of the same server.
     """
 
-    def __init__(self, read_config: StreamConfigReader, known: StreamConfigs | None = None) -> None:
+    def __init__(
+        self, read_config: StreamConfigReader, known: StreamConfigs | None = None, earlier: Iterable[StreamState] = ()
+    ) -> None:
+        self._earlier = {account: tuple(own) for account, own in groupby(earlier, attrgetter("account"))}
         self._read_config = read_config
         self._known = known
         self.needs_configs = known is None
@@ -236,7 +242,8 @@ class JszPages:
         for account in details:
             key = intern(account.id or account.name)
             self._accounts.append(key)
-            self._streams += [self._stream(key, stream) for stream in account.stream_detail or ()]
+            before = {each.config.name: each for each in self._earlier.get(key, ())}
+            self._streams += [_sharing(self._stream(key, each), before) for each in account.stream_detail or ()]
         return len(details)
 
     @property
@@ -308,6 +315,15 @@ class JszPages:
             api_level=level,
             upstreams=tuple(map(_upstream, upstreams)),
         )
+
+
+def _sharing(stream: StreamState, earlier: Mapping[str, StreamState]) -> StreamState:
+    """Return an equal state with the values of the earlier one: of most streams, only the last contacts change."""
+    before = earlier.get(stream.config.name)
+    if before is None:
+        return stream
+    same = replace(before, replicas=stream.replicas, upstreams=stream.upstreams)
+    return same if same == stream else stream
 
 
 def _upstream(upstream: _Upstream) -> UpstreamState:

@@ -152,17 +152,18 @@ async def _current_jetstream(
 ) -> Evidence[JetStream]:
     """Return the streams. A session asks for their configurations only after the meta group has applied a change."""
     ask_for = partial(_jetstream, way, server_id, reading, deadline, who)
+    new_pages = partial(jsz.JszPages, reading.stream_config, earlier=reading.earlier_streams(server_id))
     if reading.session is None:
-        return await ask_for(jsz.JszPages(reading.stream_config))
+        return await ask_for(new_pages())
     index = await _applied_index(way, server_id, deadline)
     known = reading.session.configs.get(server_id)
     if known is not None and known.index == index:
-        pages = jsz.JszPages(reading.stream_config, known.configs)
+        pages = new_pages(known.configs)
         found = await ask_for(pages)
         # a server that has stopped responding would not respond to a second request either
         if not pages.lacks_configs and await _applied_index(way, server_id, deadline) in {index, None}:
             return found
-    found = await ask_for(jsz.JszPages(reading.stream_config))
+    found = await ask_for(new_pages())
     if index is not None and index > 0 and isinstance(found, Seen) and found.lacking is None:
         configs = {(each.account, each.config.name): (each.config, each.api_level) for each in found.value.streams}
         reading.session.configs[server_id] = KnownConfigs(index, configs)

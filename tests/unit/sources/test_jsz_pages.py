@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.model.identity import Flaw
-from symphony_doctor.model.jetstream import reported_accounts
+from symphony_doctor.model.jetstream import StreamState, reported_accounts
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import jsz
 from symphony_doctor.sources.nats import server as server_questions
@@ -91,3 +91,31 @@ def test_streams_whose_replicas_were_heard_in_the_same_tenth_of_a_second_share_t
     assert [(each.name, each.active, each.lag) for each in first.replicas] == [("node1", 0.0, 3), ("node2", 10.1, 0)]
     # heard a moment ago is not the same as never
     assert third.replicas[1].active == 0.1
+
+
+def sample(streams: dict[str, tuple[int, int]], earlier: tuple[StreamState, ...] = ()) -> tuple[StreamState, ...]:
+    """Return streams by name, each with its messages and the seconds since the last contact with its replica."""
+    details = [
+        {
+            "name": name,
+            "created": "2026-12-01T10:00:00.5Z",
+            "state": {"messages": messages},
+            "cluster": {"leader": "n1", "replicas": [{"name": "n2", "active": seconds * 10**9}]},
+        }
+        for name, (messages, seconds) in streams.items()
+    ]
+    pages = jsz.JszPages(StreamConfigReader(str), earlier=earlier)
+    pages.add(msgspec.convert({"account_details": [{"name": "A", "stream_detail": details}]}, jsz.Jsz))
+    return pages.jetstream().streams
+
+
+def test_a_second_sample_shares_what_has_not_changed_and_loses_nothing() -> None:
+    """A server lists the streams of an account in another order each time."""
+    first = sample({"deleted": (1, 1), "idle": (5, 1), "busy": (5, 1)})
+    now = {"busy": (6, 2), "new": (1, 2), "idle": (5, 2)}
+
+    second = sample(now, first)
+
+    assert second == sample(now)
+    assert [each.replicas[0].active for each in second] == [2, 2, 2]
+    assert second[2].created_at is first[1].created_at
