@@ -37,7 +37,7 @@ def small() -> None:
     files.main(1, 32, 2)
     bundle.main(1, 10, 20)
     live.main(1, 4, 1)
-    large.main(1, 40, 2)
+    large.main(1, 40, 2, with_failure=False)
     watching.main(5, 4, 1)
     asyncio.run(publishing.main(1, 4, 1, seconds=1.0))
     asyncio.run(joining.main(2, 1))

@@ -164,12 +164,11 @@ async def _start(url: str, credentials: str, accounts: Accounts) -> str:
 
 
 async def main(root: Path, accounts: int) -> None:
-    """Start a stand-in for each server of the lab, and print their URLs."""
+    """Start a stand-in for each server of the lab that runs, and print their URLs."""
     lab = Lab.open(root)
     every = Accounts(lab, accounts)
-    print(
-        ",".join([await _start(node.client_url, str(lab.system_credentials), every) for node in lab.nodes]), flush=True
-    )
+    urls = [await _start(node.client_url, str(lab.system_credentials), every) for node in lab.nodes if node.pid]
+    print(",".join(urls), flush=True)
     await asyncio.Event().wait()
 
 

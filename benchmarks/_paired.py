@@ -62,7 +62,8 @@ def print_ratio(
 
 _MEASURE = """
 import resource, subprocess, sys
-subprocess.run(sys.argv[1:], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+status = subprocess.run(sys.argv[2:], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).returncode
+assert str(status) in sys.argv[1], status
 used = resource.getrusage(resource.RUSAGE_CHILDREN)
 print(used.ru_utime + used.ru_stime, used.ru_maxrss)
 """
@@ -73,11 +74,11 @@ def memory(command: Sequence[str]) -> float:
     return usage(command)[1]
 
 
-def usage(command: Sequence[str]) -> tuple[float, float]:
-    """Return the seconds of CPU time that a command took, and its memory as ``memory`` does."""
+def usage(command: Sequence[str], statuses: str = "0") -> tuple[float, float]:
+    """Return the CPU seconds of a command, and its memory as ``memory`` does. ``statuses`` are its expected exits."""
     # a process begins with what the one that starts it has: this one may hold a whole tree
     measured = subprocess.run(
-        [sys.executable, "-I", "-S", "-c", _MEASURE, *command], check=True, capture_output=True, text=True
+        [sys.executable, "-I", "-S", "-c", _MEASURE, statuses, *command], check=True, capture_output=True, text=True
     )
     seconds, kilobytes = map(float, measured.stdout.split())
     return seconds, kilobytes / 1024

@@ -21,7 +21,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -30,7 +30,7 @@ from benchmarks.live import filled
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 
-ROUNDS = 5
+ROUNDS = 3
 ACCOUNTS = 10_000
 STREAMS = 10
 REPEATED_ACCOUNTS = 10
@@ -39,6 +39,8 @@ MOST_MEMORY = 300
 MOST_SECONDS_TO_FIRST_LINE = 2.0
 MOST_SECONDS_TO_OPEN = 5.0
 PARTS = (4, 1)
+
+_SECONDS_TO_NOTICE = 20.0
 
 _BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 _HARNESS = """<!DOCTYPE html><meta charset="utf-8"><iframe id="frame" width="1200" height="900"></iframe><pre></pre>
@@ -79,6 +81,12 @@ async def _template(root: Path, streams: int) -> Lab:
     return lab
 
 
+async def _lose_node(lab: Lab) -> None:
+    """Kill the last server, and wait until the others have new leaders and report it as unreachable."""
+    await lab.stop_node(lab.nodes[-1].name, kill=True)
+    await asyncio.sleep(_SECONDS_TO_NOTICE)
+
+
 def _commands(servers: str, credentials: Path, page: Path) -> dict[str, Sequence[str]]:
     doctor = str(Path(sys.executable).with_name("symphony-doctor"))
     access = ["--server", servers, "--creds", str(credentials), "--timeout", "300s"]
@@ -87,8 +95,36 @@ def _commands(servers: str, credentials: Path, page: Path) -> dict[str, Sequence
         "run --samples 2": [doctor, "run", *access, "--samples", "2", "--interval", "0.1s"],
         "run --format html": [doctor, "run", *access, "--format", "html", "--output", str(page)],
         "streams": [doctor, "streams", *access],
+        "streams --json": [doctor, "streams", *access, "--json"],
+        "run --format json": [doctor, "run", *access, "--format", "json"],
         "fix --dry-run": [doctor, "fix", *access, "--dry-run"],
     }
+
+
+def _print_costs(
+    commands: Mapping[str, Sequence[str]], quarters: Mapping[str, Sequence[str]], rounds: int, statuses: str
+) -> None:
+    for command, line in commands.items():
+        used = [(usage(quarters[command], statuses), usage(line, statuses)) for _ in range(rounds)]
+        print(f"  {command:18}{milliseconds([of_whole[0] for _, of_whole in used])}")
+        steps = [math.log(of_whole[0] / of_part[0], 4) for of_part, of_whole in used]
+        print_ratio("  growth exponent, a quarter to the whole", quartiles(steps), most=MOST_EXPONENT)
+        most = max(of_whole[1] for _, of_whole in used)
+        verdict = "met" if most <= MOST_MEMORY else "MISSED"
+        print(f"    memory: {most:.0f} MB, at most {MOST_MEMORY} is the goal: {verdict}", flush=True)
+
+
+def _measure(lab: Lab, folder: Path, rounds: int, accounts: int) -> None:
+    """Time all commands on stand-ins of two sizes for the servers that run."""
+    part, whole = (max(1, accounts // each) for each in PARTS)
+    # without a node there are errors, and `streams` cannot read all that it lists
+    statuses = "0" if all(node.pid for node in lab.nodes) else "13"
+    with magnified(lab, part) as small, magnified(lab, whole) as large:
+        commands = _commands(large, lab.system_credentials, folder / "page.html")
+        _print_costs(commands, _commands(small, lab.system_credentials, folder / "quarter.html"), rounds, statuses)
+        first = [_seconds_to_first_line(commands["run"]) for _ in range(rounds)]
+        print_ratio("seconds until a terminal shows something", quartiles(first), most=MOST_SECONDS_TO_FIRST_LINE)
+        _print_page(folder / "page.html", rounds)
 
 
 def _seconds_to_first_line(command: Sequence[str]) -> float:
@@ -137,30 +173,18 @@ def _print_page(page: Path, rounds: int) -> None:
     print_ratio("seconds until it is open", quartiles(opened), most=MOST_SECONDS_TO_OPEN)
 
 
-def main(rounds: int, accounts: int, streams: int) -> None:
+def main(rounds: int, accounts: int, streams: int, *, with_failure: bool = True) -> None:
     """Start servers and stand-ins of two sizes, time all commands on them, print medians, growth and memory."""
     with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name:
         folder = Path(name)
         lab = asyncio.run(_template(folder / "lab", streams))
-        part, whole = (max(1, accounts // each) for each in PARTS)
         try:
-            with magnified(lab, part) as small, magnified(lab, whole) as large:
-                commands = _commands(large, lab.system_credentials, folder / "page.html")
-                quarters = _commands(small, lab.system_credentials, folder / "quarter.html")
-                print(f"3 nodes, {accounts:,} accounts, {accounts * streams:,} streams, {rounds} rounds, CPU time:")
-                for command, line in commands.items():
-                    used = [(usage(quarters[command]), usage(line)) for _ in range(rounds)]
-                    print(f"  {command:18}{milliseconds([of_whole[0] for _, of_whole in used])}")
-                    steps = [math.log(of_whole[0] / of_part[0], 4) for of_part, of_whole in used]
-                    print_ratio("  growth exponent, a quarter to the whole", quartiles(steps), most=MOST_EXPONENT)
-                    most = max(of_whole[1] for _, of_whole in used)
-                    verdict = "met" if most <= MOST_MEMORY else "MISSED"
-                    print(f"    memory: {most:.0f} MB, at most {MOST_MEMORY} is the goal: {verdict}", flush=True)
-                first = [_seconds_to_first_line(commands["run"]) for _ in range(rounds)]
-                print_ratio(
-                    "seconds until a terminal shows something", quartiles(first), most=MOST_SECONDS_TO_FIRST_LINE
-                )
-                _print_page(folder / "page.html", rounds)
+            print(f"3 nodes, {accounts:,} accounts, {accounts * streams:,} streams, {rounds} rounds, CPU time:")
+            _measure(lab, folder, rounds, accounts)
+            if with_failure:
+                asyncio.run(_lose_node(lab))
+                print("the same after the loss of a node:")
+                _measure(lab, folder, rounds, accounts)
         finally:
             asyncio.run(Lab.open(lab.root).stop())
 

@@ -44,7 +44,7 @@ def largest_reservations(jetstream: JetStream, *, is_file: bool) -> str:
         (
             (size, each.config.name)
             for each in jetstream.streams
-            if each.config.is_file is is_file and (size := limit_of(each.config.shown, "max_bytes")) > 0
+            if each.config.is_file is is_file and (size := limit_of(dict(each.config.settings), "max_bytes")) > 0
         ),
         reverse=True,
     )

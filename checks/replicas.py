@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 
 from msgspec import Struct
 from symphony_doctor.api import (
@@ -99,6 +99,7 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
     states, seconds = states_before(cluster), seconds_between(cluster)
     prediction = Prediction(cluster)
     listed = _streams_by_node(values)
+    start = cache(partial(bring_up, cluster))
     for stream in cluster.streams:
         state = stream.state
         if state is None or not stream.by_leader:
@@ -127,6 +128,7 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
             diverged = {
                 nodes[name].name for name in prediction.diverged if name in nodes and _follows(values.values(), name)
             }
+            absent = any(fault.absent for fault in faults.values())
             recovers = all(fault.catching_up for fault in faults.values())
             yield Finding(
                 title=f"{verb(len(bad), 'The replica', 'The replicas')} of stream {stream.name} on {listing(bad)} "
@@ -144,7 +146,7 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
                 ),
                 remedies=(refill(cluster, stream),)
                 if diverged.intersection(bad)
-                else _replica_remedies(cluster, stream, bad, absent=any(fault.absent for fault in faults.values())),
+                else _replica_remedies(cluster, stream, bad, start, absent=absent),
                 severity=Severity.WARNING if recovers else None,
             )
 
@@ -186,11 +188,18 @@ def _replica_fault(replica: Replica, most_lag: int, before: Replica | None, seco
     )
 
 
-def _replica_remedies(cluster: Cluster, stream: Stream, nodes: tuple[str, ...], *, absent: bool) -> tuple[Remedy, ...]:
-    down = [name for name in nodes if (node := cluster.node(name)) is not None and node.is_down]
-    again = resubmit(stream.name, stream.config.num_replicas, account_words(cluster, stream.account), stream.account)
+def _replica_remedies(
+    cluster: Cluster,
+    stream: Stream,
+    nodes: tuple[str, ...],
+    start: Callable[[tuple[str, ...]], tuple[Remedy, ...]],
+    *,
+    absent: bool,
+) -> tuple[Remedy, ...]:
+    down = tuple(name for name in nodes if (node := cluster.node(name)) is not None and node.is_down)
     if down:
-        return bring_up(cluster, down)
+        return start(down)
+    again = resubmit(stream.name, stream.config.num_replicas, account_words(cluster, stream.account), stream.account)
     look = Remedy("Check whether the replica catches up", (nats("stream", "info", name=stream.name),))
     known = [name for name in nodes if cluster.node(name) is not None]
     # its configuration is there already: to reapply it does nothing

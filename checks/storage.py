@@ -76,7 +76,7 @@ def storage_nearly_full(
     for node, jetstream in sorted(servers.items()):
         yield from _limits(node, jetstream, most_percent, full_percent)
     for stream in cluster.streams:
-        if stream.state is not None and stream.by_leader and '"new"' in _settings(stream).get("discard", ""):
+        if stream.state is not None and stream.by_leader and '"new"' in dict(stream.config.settings).get("discard", ""):
             yield from _stream(cluster, stream, stream.state, most_percent, full_percent)
     for node, store in sorted(stores.items()):
         disk = store.value.disk
@@ -185,12 +185,8 @@ def _accounts(cluster: Cluster, most: float, full: float) -> Iterator[Finding]:
         )
 
 
-def _settings(stream: Stream) -> dict[str, str]:
-    return stream.config.shown
-
-
 def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, full: float) -> Iterator[Finding]:
-    settings = _settings(stream)
+    settings = dict(stream.config.settings)
     for key, used in (("max_bytes", state.stored_bytes), ("max_msgs", state.messages)):
         limit = limit_of(settings, key)
         if limit <= 0 or 100 * used / limit < most:

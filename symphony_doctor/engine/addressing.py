@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import posixpath
 import shlex
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
+from functools import cache
 from itertools import chain
 from typing import Final
 
@@ -18,8 +19,8 @@ from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.container_commands import in_containers, pod_of
 from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Finding
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.finding import Remedy
+from symphony_doctor.model.report import Report, ReportedFinding
 
 _SYSTEM_SUBJECTS: Final = ("$SYS.", "$JS.API.META.", "$JS.API.SERVER.", "$JS.API.ACCOUNT.PURGE.")
 _LOCAL: Final = frozenset({"context", "--help", "--version"})
@@ -77,13 +78,9 @@ def with_access(report: Report, cluster: Cluster, access: Access) -> Report:
         access = replace(access, has_logins=False)
     urls = ",".join(node.client_url for node in cluster.nodes if node.client_url)
     access = replace(access, every_server=("--server", urls) if urls else access.server)
-    return _with_commands(report, lambda command, finding: (_command(command, access, _account_of(command, finding)),))
-
-
-def _account_of(command: Command, finding: Finding) -> str:
-    """Return the public key of the account that a command is for; nothing where it is not known."""
-    subject = finding.subject
-    return command.account or subject.account or (subject.name if subject.kind == "account" else "")
+    return _with_commands(
+        report, lambda command, account: _command(command, access, command.account or account), access.accounts
+    )
 
 
 def with_files(report: Report, cluster: Cluster, here: str) -> Report:
@@ -91,7 +88,7 @@ def with_files(report: Report, cluster: Cluster, here: str) -> Report:
 
     ``here`` is the working directory, which paths of local nodes may be relative to.
     """
-    return _with_commands(report, lambda command, _: (_located(command, cluster, here),))
+    return _with_commands(report, lambda command, _: _located(command, cluster, here))
 
 
 def _located(command: Command, cluster: Cluster, here: str) -> Command:
@@ -244,28 +241,36 @@ def _by_own_command(command: Command, service: str, action: str) -> Command:
     return replace(_managed(command, *first.arguments), then=then, withheld=first.withheld)
 
 
-def _with_commands(report: Report, change: Callable[[Command, Finding], tuple[Command, ...]]) -> Report:
+def _with_commands(report: Report, change: Callable[[Command, str], Command], accounts: Container[str] = ()) -> Report:
     """Return the report with what ``change`` returns in place of each command of its remedies."""
 
-    def changed(commands: Iterable[Command | str], finding: Finding) -> tuple[Command | str, ...]:
-        return tuple(
-            chain.from_iterable(change(each, finding) if isinstance(each, Command) else (each,) for each in commands)
-        )
+    def changed(commands: Iterable[Command | str], account: str) -> tuple[Command | str, ...]:
+        return tuple(change(each, account) if isinstance(each, Command) else each for each in commands)
 
-    return _with_remedies(report, changed)
+    return _with_remedies(report, changed, accounts)
 
 
 def _with_remedies(
-    report: Report, change: Callable[[Iterable[Command | str], Finding], tuple[Command | str, ...]]
+    report: Report,
+    change: Callable[[Iterable[Command | str], str], tuple[Command | str, ...]],
+    accounts: Container[str] = (),
 ) -> Report:
-    """Return the report with what ``change`` returns in place of all commands of each remedy."""
-    findings = (
-        found.with_remedies(
-            replace(each, commands=change(each.commands, found.finding)) for each in found.finding.remedies
-        )
-        for found in report.findings
-    )
-    return replace(report, findings=tuple(findings))
+    """Return the report with what ``change`` returns in place of all commands of each remedy.
+
+    It is also given the account that the finding is about, if that is one of ``accounts``. Thousands of findings can
+    have the same remedies: they are changed once.
+    """
+
+    @cache
+    def changed(remedies: tuple[Remedy, ...], account: str) -> tuple[Remedy, ...]:
+        return tuple(replace(each, commands=change(each.commands, account)) for each in remedies)
+
+    def with_changes(found: ReportedFinding) -> ReportedFinding:
+        subject = found.finding.subject
+        account = subject.account or (subject.name if subject.kind == "account" else "")
+        return found.with_remedies(changed(found.finding.remedies, account if account in accounts else ""))
+
+    return replace(report, findings=tuple(map(with_changes, report.findings)))
 
 
 def _command(command: Command, access: Access, account: str) -> Command:

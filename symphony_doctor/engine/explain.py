@@ -41,7 +41,9 @@ def explain(outcomes: Iterable[Outcome]) -> tuple[ReportedFinding, ...]:
         if cause is not None:
             causes[item.id] = cause
     protecting = {code for code, rule in checks.items() if rule.protects_data}
-    return _root_first([replace(item, cause=causes.get(item.id)) for item in found], protecting)
+    found = [replace(item, cause=causes.get(item.id)) for item in found]
+    del candidates, causes  # they are as large as the findings
+    return _root_first(found, protecting)
 
 
 def finding_id(code: str, finding: Finding) -> str:
@@ -61,6 +63,7 @@ def _digest(*parts: str) -> str:
 def _identified(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
     for outcome in outcomes:
         code = outcome.check.code
+        docs = DOCS.format(code.lower())
         for name, finding in _named(code, dict.fromkeys(outcome.findings)):
             yield ReportedFinding(
                 id=name,
@@ -69,7 +72,7 @@ def _identified(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
                 severity=finding.severity or outcome.check.severity,
                 finding=finding,
                 cause=None,
-                docs=DOCS.format(code.lower()),
+                docs=docs,
             )
 
 
@@ -161,13 +164,13 @@ def _leads_to(start: str, goal: str, causes: dict[str, str]) -> bool:
     return False
 
 
-def _as_people_sort(name: str) -> list[str]:
-    """Return the parts of a name, with numbers of equal length: orders_9 comes before orders_10."""
-    return [part.zfill(_LONGEST_NUMBER) if part.isdigit() else part for part in _NUMBERS.split(name)]
+def _as_people_sort(name: str) -> str:
+    """Return a name in parts, with numbers of equal length: orders_9 comes before orders_10."""
+    return "\0".join([part.zfill(_LONGEST_NUMBER) if part.isdigit() else part for part in _NUMBERS.split(name)])
 
 
 def _root_first(found: list[ReportedFinding], protecting: Collection[str]) -> tuple[ReportedFinding, ...]:
-    def rank(item: ReportedFinding) -> tuple[bool, int, int, str, str, list[str], str]:
+    def rank(item: ReportedFinding) -> tuple[bool, int, int, str, str, str, str]:
         """Order data at risk first, then the worst, then by how much a finding explains, then by account and name."""
         explained = len(children.get(item.id, ()))
         subject = item.finding.subject

@@ -5,9 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Mapping
 from functools import partial
+from typing import Any
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe, log_traceback
 from symphony_doctor.model.check import Check
@@ -116,6 +118,7 @@ def _run_one(rule: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Sa
         return _Said((), (Gap(None, _NO_NODE),), "", 0.0)
     findings: list[Finding] = []
     gaps: list[Gap] = []
+    parts: dict[Any, Any] = {}
     crash = ""
     most = max(MOST_FINDINGS, 2 * len(cluster.streams))
     began = time.perf_counter()
@@ -123,7 +126,7 @@ def _run_one(rule: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Sa
         for said in rule(cluster, **thresholds):
             sound = _sound(said)
             if isinstance(sound, Finding):
-                findings.append(sound)
+                findings.append(_interned(sound, parts))
             else:
                 gaps.append(sound)
             if len(findings) + len(gaps) > most:
@@ -136,6 +139,17 @@ def _run_one(rule: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Sa
         log_traceback(error)
         crash = describe(error)
     return _Said(tuple(findings), tuple(gaps), crash, time.perf_counter() - began)
+
+
+def _interned(finding: Finding, parts: dict[Any, Any]) -> Finding:
+    """Return a finding that shares its parts with earlier ones: without a node, each stream has nearly the same."""
+    return replace(
+        finding,
+        detail=parts.setdefault(finding.detail, finding.detail),
+        nodes=parts.setdefault(finding.nodes, finding.nodes),
+        evidence=parts.setdefault(finding.evidence, finding.evidence),
+        remedies=parts.setdefault(finding.remedies, finding.remedies),
+    )
 
 
 def _sound(said: object) -> Finding | Gap:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from functools import cache, partial
 
 from msgspec.structs import replace
 
@@ -23,14 +24,8 @@ def safeguard(
     every = tuple(findings)
     prediction = Prediction(cluster)
     procedures = {name: each.code for each in reversed(every) if each.code in protecting for name in each.finding.nodes}
-    return tuple(_safeguarded(each, prediction, procedures) for each in every)
-
-
-def _safeguarded(found: ReportedFinding, prediction: Prediction, procedures: Mapping[str, str]) -> ReportedFinding:
-    remedies = tuple(_checked(each, prediction, procedures) for each in found.finding.remedies)
-    if remedies == found.finding.remedies:
-        return found
-    return found.with_remedies(remedies)
+    checked = cache(partial(_checked, prediction=prediction, procedures=procedures))
+    return tuple(each.with_remedies(map(checked, each.finding.remedies)) for each in every)
 
 
 def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, str]) -> Remedy:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Final
 
 from msgspec import Struct
@@ -569,10 +569,12 @@ class Prediction:
         lacking = {peer: held_streams(node) for peer, node in self._peers.items() if _tells_streams(node)}
         partial = self._partial_copies
         found = {
-            key: frozenset(
-                peer
-                for peer in each.peers
-                if (peer not in lacking or key in lacking[peer]) and peer not in partial.get(key, ())
+            key: _peer_set(
+                frozenset(
+                    peer
+                    for peer in each.peers
+                    if (peer not in lacking or key in lacking[peer]) and peer not in partial.get(key, ())
+                )
             )
             for key, each in (self.assignments or {}).items()
             if each.storage == "file" and not each.is_mirror
@@ -581,17 +583,17 @@ class Prediction:
             # of a stream of one replica no server names the peers
             key = StreamKey(stream.account, stream.name)
             if key not in found and stream.config.is_file and stream.config.mirror is None and stream.listed_by:
-                found[key] = frozenset(map(self.peer, stream.listed_by))
+                found[key] = _peer_set(frozenset(map(self.peer, stream.listed_by)))
         for name, streams in self.unassigned.items():
             peer = frozenset((self.peer(name),))
             for key in streams:
-                found[key] = found.get(key, frozenset()) | peer
+                found[key] = _peer_set(found.get(key, frozenset()) | peer)
         return found
 
     @cached_property
     def _partial_copies(self) -> Mapping[StreamKey, frozenset[str]]:
         """Peers whose copy of a stream misses messages: by the leader's word, by their number, or by the disks."""
-        found: dict[StreamKey, set[str]] = {}
+        found: dict[StreamKey, frozenset[str]] = {}
         for stream in self._cluster.streams:
             leader = stream.state
             if leader is None or not stream.by_leader:
@@ -599,22 +601,19 @@ class Prediction:
             key = StreamKey(stream.account, stream.name)
             behind = {replica.peer or peer_id(replica.name) for replica in leader.replicas if not replica.current}
             # messages only grow with the sequence, unless some expire or are taken
-            is_kept = stream.config.shown.get("max_age", "0") == "0" and stream.config.shown.get("retention") in {
-                None,
-                '"limits"',
-                "limits",
-            }
+            settings = dict(stream.config.settings)
+            is_kept = settings.get("max_age", "0") == "0" and settings.get("retention") in {None, '"limits"', "limits"}
             for name, state in self._states(stream) if is_kept else ():
                 missed = leader.last_sequence - state.last_sequence
                 if missed >= 0 and state.messages + missed < leader.messages:
                     behind.add(peer_id(name))
             if behind:
-                found[key] = behind
+                found[key] = _peer_set(frozenset(behind))
         for key, held in self._positions().items():
             if key not in found and not self._has_leader:
                 newest = max(held.values())
-                found[key] = {peer for peer, last in held.items() if last < newest}
-        return {key: frozenset(peers) for key, peers in found.items()}
+                found[key] = frozenset(peer for peer, last in held.items() if last < newest)
+        return found
 
     def _positions(self) -> Mapping[StreamKey, Mapping[str, int]]:
         found: dict[StreamKey, dict[str, int]] = {}
@@ -836,6 +835,12 @@ def held_streams(node: Node) -> frozenset[StreamKey]:
             StreamKey(each.account, each.config.name) for each in node.jetstream.value.streams if each.config.is_file
         )
     return frozenset()
+
+
+@lru_cache(maxsize=256)
+def _peer_set(peers: frozenset[str]) -> frozenset[str]:
+    """Return the same object for equal sets: thousands of streams are on the same few."""
+    return peers
 
 
 def _content(state: StreamState) -> tuple[int, int]:

@@ -54,7 +54,10 @@ class ReportedFinding(Struct, frozen=True):
 
     def with_remedies(self, remedies: Iterable[Remedy]) -> ReportedFinding:
         """Return the same finding with other remedies."""
-        return replace(self, finding=replace(self.finding, remedies=tuple(remedies)))
+        others = tuple(remedies)
+        return (
+            self if others == self.finding.remedies else replace(self, finding=replace(self.finding, remedies=others))
+        )
 
 
 class NodeCoverage(Struct, frozen=True):

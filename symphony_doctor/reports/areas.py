@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from enum import StrEnum
+from functools import cache
 from typing import Final
 
 from msgspec import Struct
@@ -63,6 +64,7 @@ def areas_of(report: Report) -> tuple[Area, ...]:
     return tuple(_area(name, results[name], findings[name], report, down) for name in results if results[name])
 
 
+@cache
 def area_of(code: str) -> str:
     """Return the area that a check belongs to."""
     return next((name for name, codes in AREAS.items() if any(is_of_family(code, each) for each in codes)), OTHER)
