@@ -16,10 +16,12 @@ import math
 import os
 import pty
 import re
+import select
 import shutil
 import subprocess
 import sys
 import tempfile
+import termios
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -36,11 +38,12 @@ STREAMS = 10
 REPEATED_ACCOUNTS = 10
 MOST_EXPONENT = 1.05
 MOST_MEMORY = 300
-MOST_SECONDS_TO_FIRST_LINE = 2.0
+MOST_SECONDS_TO_FIRST_RESULT = 2.0
 MOST_SECONDS_TO_OPEN = 5.0
 PARTS = (4, 1)
 
 _SECONDS_TO_NOTICE = 20.0
+_LONGEST = 300.0
 
 _BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 _HARNESS = """<!DOCTYPE html><meta charset="utf-8"><iframe id="frame" width="1200" height="900"></iframe><pre></pre>
@@ -122,17 +125,24 @@ def _measure(lab: Lab, folder: Path, rounds: int, accounts: int) -> None:
     with magnified(lab, part) as small, magnified(lab, whole) as large:
         commands = _commands(large, lab.system_credentials, folder / "page.html")
         _print_costs(commands, _commands(small, lab.system_credentials, folder / "quarter.html"), rounds, statuses)
-        first = [_seconds_to_first_line(commands["run"]) for _ in range(rounds)]
-        print_ratio("seconds until a terminal shows something", quartiles(first), most=MOST_SECONDS_TO_FIRST_LINE)
+        first = [_seconds_to_first_result(commands["run"]) for _ in range(rounds)]
+        print_ratio("seconds until the first result", quartiles(first), most=MOST_SECONDS_TO_FIRST_RESULT)
         _print_page(folder / "page.html", rounds)
 
 
-def _seconds_to_first_line(command: Sequence[str]) -> float:
-    """Return the seconds until the first output on a terminal."""
+def _seconds_to_first_result(command: Sequence[str]) -> float:
+    """Return the seconds until a terminal shows the state of a server, or the report."""
     here, there = pty.openpty()
+    termios.tcsetwinsize(there, (24, 80))
     began = time.perf_counter()
-    with subprocess.Popen(command, stdin=there, stdout=there, stderr=there) as process:
-        os.read(here, 1)
+    with subprocess.Popen(
+        command, stdin=there, stdout=there, stderr=there, env={**os.environ, "TERM": "xterm"}
+    ) as process:
+        shown = b""
+        while b" is up" not in shown and b" streams  " not in shown:
+            if not select.select([here], [], [], _LONGEST)[0]:
+                raise SystemExit(f"no result on the terminal: {shown[-500:]!r}")
+            shown += os.read(here, 65536)
         took = time.perf_counter() - began
         process.kill()
     os.close(here)

@@ -7,6 +7,7 @@ import click
 from symphony_doctor.cli.request import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
+from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
@@ -48,12 +49,11 @@ def command(request: Request, accounts: tuple[str, ...], names: tuple[str, ...],
 
     known = new_secrets()
     cluster = run_interruptible(observe(request, known))
-    rows = stream_rows(cluster, placements_of(cluster), Filter(accounts, names, faulty))
     missing = tuple(unknown_stream_lines(cluster))
-    if as_json:
-        write_clean(streams_json(cluster, rows), known, form=Form.QUOTED)
-        for line in missing:
-            click.echo(line, err=True)
-    else:
-        write_clean(list_streams(cluster, rows, problems=missing), known)
+    with checking_notice(cluster):
+        rows = stream_rows(cluster, placements_of(cluster), Filter(accounts, names, faulty))
+        document = streams_json(cluster, rows) if as_json else list_streams(cluster, rows, problems=missing)
+    write_clean(document, known, form=Form.QUOTED if as_json else Form.PLAIN)
+    for line in missing if as_json else ():
+        click.echo(line, err=True)
     return UNPROVEN if any(unknown_stream_lines(cluster, asked=True)) or not cluster.nodes else 0

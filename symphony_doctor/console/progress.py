@@ -7,14 +7,18 @@ import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import cache
 from typing import Final
 
 from msgspec.structs import replace
 
 from symphony_doctor.console.output import is_screen
-from symphony_doctor.reports.progress import Read, Waiting, progress_lines
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Evidence, Seen
+from symphony_doctor.model.server import Route, Server
+from symphony_doctor.reports.progress import Read, Waiting, first_result, progress_lines
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 
@@ -23,11 +27,18 @@ PATIENCE: Final = 0.5
 
 _PAUSE: Final = 0.1
 
+_MANY_STREAMS: Final = 10_000
+"""Streams from which on the checks take longer than ``PATIENCE``."""
+
 
 class ProgressBoard:
     """What is waited for right now. Threads tell it too: each of its changes is a single one of a dictionary."""
 
-    def __init__(self, nodes: Mapping[str, str], clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, nodes: Mapping[str, str], clock: Callable[[], float] = time.monotonic, redact: Callable[[str], str] = str
+    ) -> None:
+        self._redact = cache(redact)
+        self._results: dict[str, str] = {}
         self._nodes = nodes
         self._clock = clock
         self._began = clock()
@@ -47,22 +58,31 @@ class ProgressBoard:
         """Note that it is waited for no more."""
         self._waiting.pop((who, what), None)
 
+    def finds(self, server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) -> None:
+        """Note the state of a server; a later one of the same server replaces it."""
+        key = server.value.server_id if isinstance(server, Seen) else server.why
+        self._results[key] = first_result(server, routes)
+
     def lines(self, size: tuple[int, int], *, stopped: bool = False) -> tuple[str, ...]:
         """Return what there is to show."""
         waiting: dict[str, list[Waiting]] = {}
         for (who, what), until in list(self._waiting.items()):
             waiting.setdefault(who, []).append(Waiting(what, until))
-        now = self._clock()
-        return progress_lines(waiting, self._nodes, self._files, began=self._began, now=now, size=size, stopped=stopped)
+        now, results = self._clock(), sorted(map(self._redact, self._results.values()))
+        return progress_lines(
+            waiting, self._nodes, self._files, began=self._began, now=now, size=size, stopped=stopped, results=results
+        )
 
 
 @asynccontextmanager
-async def with_progress_display(request: Request) -> AsyncIterator[Request]:
+async def with_progress_display(request: Request, redact: Callable[[str], str]) -> AsyncIterator[Request]:
     """Give the request that tells of its progress, where somebody looks at standard error."""
     if not is_screen(sys.stderr):
         yield request
         return
-    board = ProgressBoard(_names(request.directories) or {each.text: each.text for each in request.servers})
+    board = ProgressBoard(
+        _names(request.directories) or {each.text: each.text for each in request.servers}, redact=redact
+    )
     control = replace(request.control, progress=board)
     drawing = asyncio.create_task(_draw(board, lambda: control.is_over))
     try:
@@ -71,6 +91,19 @@ async def with_progress_display(request: Request) -> AsyncIterator[Request]:
         drawing.cancel()
         with suppress(asyncio.CancelledError):
             await drawing
+
+
+@contextmanager
+def checking_notice(cluster: Cluster) -> Iterator[None]:
+    """Show a line while a large cluster is evaluated, which takes seconds."""
+    is_shown = len(cluster.streams) >= _MANY_STREAMS and is_screen(sys.stderr)
+    if is_shown:
+        _write(0, (f"Checking {len(cluster.streams):,} streams",))
+    try:
+        yield
+    finally:
+        if is_shown:
+            _write(1, ())
 
 
 async def _draw(board: ProgressBoard, stopped: Callable[[], bool]) -> None:

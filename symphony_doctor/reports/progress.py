@@ -7,6 +7,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model.evidence import Evidence, Missing
+from symphony_doctor.model.finding import join_names
+from symphony_doctor.model.server import Route, Server
 from symphony_doctor.reports._words import one_line, plural, shorten, shorten_path
 
 _LONGEST: Final = 24
@@ -43,11 +46,12 @@ def progress_lines(
     now: float,
     size: tuple[int, int],
     stopped: bool = False,
+    results: Sequence[str] = (),
 ) -> tuple[str, ...]:
     """Return the lines of one moment, for a terminal of ``size`` columns and lines.
 
     ``nodes`` are the names of those that always have a line, by who they are; others have one while they are
-    waited for.
+    waited for. ``results`` follow as far as there is room.
     """
     width, height = size
     others = {who: shorten_path(who, _LONGEST) for who in waiting if who not in nodes}
@@ -57,8 +61,22 @@ def progress_lines(
     room = max(1, height - 3)
     if len(lines) > room:
         lines = [*lines[:room], f"  and {len(lines) - room} more"]
+    if results and len(lines) + 1 < room:
+        lines += ["So far:", *(f"  {one_line(each)}" for each in results)][: room - len(lines)]
     every = [_head(waiting, nodes, began, now, stopped=stopped), *lines]
     return tuple(line if len(line) < width else f"{line[: max(0, width - 2)]}…" for line in every)
+
+
+def first_result(server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) -> str:
+    """Return the state of a server, which is known long before its streams are."""
+    if isinstance(server, Missing):
+        return server.why
+    if isinstance(routes, Missing):
+        return f"{server.value.server_name} is up"
+    names = sorted(route.remote_name for route in routes.value)
+    return f"{server.value.server_name} is up, " + (
+        f"with routes to {join_names(names)}" if names else "without routes"
+    )
 
 
 def _head(

@@ -9,7 +9,8 @@ from typing import Any, Final, Protocol, TypeVar
 
 from msgspec import Struct
 
-from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.evidence import Evidence, Missing, Reason
+from symphony_doctor.model.server import Route, Server
 
 T = TypeVar("T")
 
@@ -31,6 +32,9 @@ class Progress(Protocol):
     def ends(self, who: str, what: str) -> None:
         """Say that it is waited for no more."""
 
+    def finds(self, server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) -> None:
+        """Report a first result: a server with its routes, or why an address has none that can be asked."""
+
 
 class _Nobody:
     def begins(self, who: str, what: str, seconds: float = 0.0) -> None:
@@ -40,6 +44,9 @@ class _Nobody:
         pass
 
     def ends(self, who: str, what: str) -> None:
+        pass
+
+    def finds(self, server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) -> None:
         pass
 
 

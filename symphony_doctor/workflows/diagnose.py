@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
+from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.engine.addressing import Access, with_access, with_files, with_services
 from symphony_doctor.engine.diagnose import diagnose
@@ -115,7 +116,8 @@ def printed(report: Report, cluster: Cluster, here: str = "") -> Report:
 
 def judge(request: Request, rules: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:
     """Run checks on a snapshot, and complete the commands of their remedies."""
-    report = diagnose(rules, cluster, problems=problems, judging=request.judging)
+    with checking_notice(cluster):
+        report = diagnose(rules, cluster, problems=problems, judging=request.judging)
     report = printed(report, cluster, "" if request.bundles else str(Path.cwd()))
     return with_access(report, cluster, access_of(request)) if request.network else report
 

@@ -35,7 +35,7 @@ async def gather(request: Request, known: Secrets, hosts: NodeHosts | None = Non
     if hosts is None:
         async with node_hosts(request.directories, request.environment) as own:
             return await gather(request, known, own)
-    async with with_progress_display(request) as attended:
+    async with with_progress_display(request, known.redact) as attended:
         return await _gather(attended, known, hosts)
 
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+
+from symphony_doctor.lab.cluster import Lab
 
 from .fake_server import listening, say, silent_until
 from .program import PROGRAM
@@ -33,6 +36,21 @@ def test_progress_is_a_line_a_node_and_is_gone_when_the_report_is_there(tmp_path
     # once only, and where progress was
     assert [line.startswith("node1 (1 node)") for line in terminal.lines] == [True]
     assert terminal.cursor_is_shown
+
+
+@pytest.mark.cluster
+def test_servers_are_shown_before_the_diagnosis_is_complete(start: Callable[..., Lab]) -> None:
+    lab, answer = start(nodes=1), threading.Event()
+    with listening(silent_until(answer)) as port:
+        servers = f"{lab.nodes[0].client_url},127.0.0.1:{port},127.0.0.1:1"
+        command = (PROGRAM, "run", "--server", servers, "--creds", lab.system_credentials, "--timeout", "50s", "-q")
+        with on_terminal(*command, size=(200, 24)) as terminal:
+            terminal.wait(lambda: shows(terminal.lines, "  node1 is up, without routes"))
+            terminal.wait(lambda: shows(terminal.lines, "  127.0.0.1:1 refuses connections"))
+            answer.set()
+            terminal.end()
+
+    assert not shows(terminal.lines, "So far:")
 
 
 @pytest.mark.parametrize("environment", [{"TERM": "dumb"}, {"TERM": "dumb", "NO_COLOR": "1"}])

@@ -175,7 +175,7 @@ class _Inquiry:
         deadline = self._reading.pacer.deadline(self._seconds)
         greeted = await self._greetings.of(address)
         if isinstance(greeted.greeting, Missing):
-            return _Reached(greeted, greeted.greeting)
+            return self._failed(greeted, greeted.greeting)
         self._greeted.add(greeted.greeting.value.server_id)
         self._advertised.update(greeted.greeting.value.connect_urls)
         try:
@@ -183,7 +183,7 @@ class _Inquiry:
                 greeted.address, self._credentials, greeted.greeting.value, deadline
             )
         except RefusedError as refused:
-            return _Reached(greeted, refused.missing)
+            return self._failed(greeted, refused.missing)
         connection.record = self._reading.record
         self._connections.append(connection)
         if self._pack is None:
@@ -201,6 +201,10 @@ class _Inquiry:
         self._asked[server_id] = answers
         return _Reached(greeted, connection, answers)
 
+    def _failed(self, greeted: ServerAnswers, why: Missing) -> _Reached:
+        self._reading.control.progress.finds(why, why)
+        return _Reached(greeted, why)
+
     def _asking(
         self, way: Connection, server_id: str, deadline: Deadline, tell: Told, who: str = ""
     ) -> asyncio.Task[ServerAnswers]:
@@ -211,6 +215,7 @@ class _Inquiry:
         if isinstance(heard.server, Seen):
             self._heard[server_id] = heard
             self._any_heard.set()
+            self._reading.control.progress.finds(heard.server, heard.routes)
         self._tell(heard)
 
     async def _settled(self, reaching: Collection[asyncio.Task[_Reached]]) -> None:

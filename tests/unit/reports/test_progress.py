@@ -1,9 +1,12 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.console.progress import ProgressBoard
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.reports.progress import Waiting, progress_lines
+from symphony_doctor.testing import healthy
 
 NODES = {"/srv/node1": "node1", "/srv/node2": "node2"}
 
@@ -32,6 +35,24 @@ def test_each_node_has_a_line_that_says_what_it_waits_for() -> None:
         "  node1  reading JSZ page 2 of 7",
         "  node2  ready",
     )
+
+
+def test_first_results_follow_without_secrets_and_as_far_as_they_fit() -> None:
+    shown = ProgressBoard(NODES, Clock(), lambda text: text.replace("hunter2", "secret:0"))
+    node = healthy().nodes[0]
+    refused = Missing.of(Reason.REFUSED, "node3:4222")
+    shown.finds(node.server, refused)
+    shown.finds(node.server, node.routes)
+    shown.finds(refused, refused)
+    shown.finds(Seen(replace(node.server.get(), server_id="N", server_name="x\x1b[2Jhunter2"), "VARZ"), Seen((), ""))
+
+    assert shown.lines((80, 24))[3:] == (
+        "So far:",
+        "  node1 is up, with routes to node2 and node3",
+        "  node3:4222 refuses connections",
+        "  xsecret:0 is up, without routes",
+    )
+    assert [len(shown.lines((80, height))) for height in (6, 7, 8)] == [3, 5, 6]
 
 
 def test_what_has_ended_is_waited_for_no_more() -> None:

@@ -37,6 +37,9 @@ class Listener:
     def ends(self, who: str, what: str) -> None:
         self.told.append(("ends", who, what))
 
+    def finds(self, server: object, routes: object) -> None:
+        pass
+
 
 async def forever(cancelled: list[str]) -> str:
     try:

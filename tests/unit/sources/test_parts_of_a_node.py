@@ -328,6 +328,8 @@ def test_an_interrupt_shows_what_was_read(cluster: Path) -> None:
 
         def ends(self, who: str, what: str) -> None: ...
 
+        def finds(self, server: object, routes: object) -> None: ...
+
     async def gathered() -> NodeFiles:
         request = Request(
             directories=(NodeDirectory(cluster / "node1"),),
