@@ -23,6 +23,7 @@ def whole() -> None:
     files.main(files.ROUNDS, files.ACCOUNTS, files.STREAMS)
     files.main(files.ROUNDS, *LARGEST)
     bundle.main(bundle.ROUNDS, bundle.ACCOUNTS, bundle.STREAMS)
+    bundle.main(large.ROUNDS, large.ACCOUNTS, large.ACCOUNTS * large.STREAMS)
     live.main(live.ROUNDS, live.ACCOUNTS, live.STREAMS)
     large.main(large.ROUNDS, large.ACCOUNTS, large.STREAMS)
     watching.main(watching.SECONDS, watching.ACCOUNTS, watching.STREAMS)

@@ -10,6 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from benchmarks import large
 from benchmarks._paired import alternate, memory, milliseconds, print_ratio, ratios
 from benchmarks._tree import grow
 from symphony_doctor.lab.cluster import Lab
@@ -49,8 +50,9 @@ def main(rounds: int, accounts: int, streams: int) -> None:
         print(f"  {command:18}{milliseconds(each)}")
     print_ratio("bundle collect / tar", ratios(seconds["bundle collect"], seconds["tar"]), most=MOST_OF_TAR)
     print(f"  of that, the diagnosis (run / tar): {ratios(seconds['run'], seconds['tar'])[0]:.2f}")
-    verdict = "met" if most <= MOST_MEMORY else "MISSED"
-    print(f"  memory of bundle collect: {most:.0f} MB, at most {MOST_MEMORY} is the goal: {verdict}")
+    goal = MOST_MEMORY if streams <= STREAMS else large.MOST_MEMORY
+    verdict = "met" if most <= goal else "MISSED"
+    print(f"  memory of its largest process: {most:.0f} MB, at most {goal} is the goal: {verdict}")
 
 
 if __name__ == "__main__":

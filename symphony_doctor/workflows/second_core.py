@@ -89,7 +89,7 @@ def _result(pipe: int, compute: Callable[[], T]) -> T:
 
 
 def _end(process: int) -> None:
-    # a parent that ignores SIGCHLD has no children to wait for
+    # if SIGCHLD is ignored, the copy is gone without a wait
     with suppress(ProcessLookupError, ChildProcessError):
         os.kill(process, signal.SIGKILL)
         os.waitpid(process, 0)

@@ -78,7 +78,7 @@ _TIME: Final = lazy_pattern(
     r"(\d{4})[-/](\d\d)[-/](\d\d)[T ](\d\d):(\d\d):(\d\d)(?:[.,](\d{1,9}))?(?: ?(Z|[+-]\d\d:?\d\d)(?![\d:]))?"
 )
 _OWN: Final = lazy_pattern(rf"\[\d{{1,7}}\] {_TIME.pattern} \[")
-"""How nats-server begins a line: with its process, the time and the level. It has no wrapping then."""
+"""How nats-server begins a line: with its process, the time and the level. Such a line is not wrapped."""
 _TIME_WITHIN: Final = 200
 _A_DAY: Final = 86_400.0
 _MICROSECONDS: Final = lazy_pattern(r"[0-9]{1,18}")

@@ -39,7 +39,6 @@ logging.getLogger("asyncio").addFilter(lambda record: "eof_received" not in reco
 MOST = 256 * 1024 * 1024
 """Bytes that one connection may bring in one diagnosis; 50,000 streams with their configuration are a quarter of it."""
 
-
 _PING_SHARE = 0.2
 """Of the time for a server, after which a kept connection without a PONG is replaced."""
 
@@ -67,7 +66,7 @@ class _Bounded(TcpTransport):
 
 
 class _Client(Client):
-    """The client of nats-py, with three things that it does not offer publicly.
+    """The client of nats-py, with what it does not offer publicly.
 
     Its private attributes are used in this module alone. ``pyproject.toml`` allows only versions of nats-py with
     which ``tests/unit/sources/test_system_account.py`` has passed.

@@ -160,7 +160,7 @@ async def _current_jetstream(
     if known is not None and known.index == index:
         pages = new_pages(known.configs)
         found = await ask_for(pages)
-        # a server that has stopped responding would not respond to a second request either
+        # if the index is unknown now, the server would not respond to a second JSZ either
         if not pages.lacks_configs and await _applied_index(way, server_id, deadline) in {index, None}:
             return found
     found = await ask_for(new_pages())
