@@ -139,7 +139,7 @@ def _seconds_to_first_result(command: Sequence[str]) -> float:
         command, stdin=there, stdout=there, stderr=there, env={**os.environ, "TERM": "xterm"}
     ) as process:
         shown = b""
-        while b" is up" not in shown and b" streams  " not in shown:
+        while b" is up" not in shown and b" nodes, " not in shown:
             if not select.select([here], [], [], _LONGEST)[0]:
                 raise SystemExit(f"no result on the terminal: {shown[-500:]!r}")
             shown += os.read(here, 65536)
