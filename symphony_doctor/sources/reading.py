@@ -25,7 +25,7 @@ class Reading(Struct, frozen=True):
 
     ``record`` is given every answer as it came.
 
-    ``control`` is told what is waited for. ``session`` is there if the same servers are asked repeatedly.
+    ``control`` receives progress updates. ``session`` is set when the same servers are queried repeatedly.
     """
 
     token: Callable[[str], Token | Flaw]

@@ -71,7 +71,7 @@ def test_ac007_fault_all_connections_taken(start: Callable[..., Lab]) -> None:
 
 
 def test_ac007_near_miss_servers_without_clients(start: Callable[..., Lab]) -> None:
-    """The doctor connects to one server. The others have no client, and do not respond when clients are counted."""
+    """Only the server that the doctor connects to has a client. The others do not reply to the count request."""
     lab = start(nodes=3)
     asyncio.run(allow(lab, "alice", conn=2))
 

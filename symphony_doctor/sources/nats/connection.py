@@ -358,7 +358,7 @@ class Connection:
         """Publish a request and collect replies until ``enough`` of them are there or time is over."""
         inbox = self._client.new_inbox()
         replies: list[bytes] = []
-        # what is missing shows in what was collected
+        # after an error, return the replies received so far
         with suppress(OSError, nats.errors.Error):
             subscription = await self._client.subscribe(inbox)
             await self._client.publish(subject, body, reply=inbox)
