@@ -135,7 +135,8 @@ def _saved(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, .
     }
     if replicated.intersection(streams):
         return (adopt(cluster, names, streams),)
-    held = {name: tuple(filter(held_streams_of(cluster, name).__contains__, streams)) for name in names}
+    on_disk = {name: held_streams_of(cluster, name) for name in names}
+    held = {name: tuple(key for key in streams if key in keys) for name, keys in on_disk.items()}
     # where a stream is on several nodes, it is restored from the one with most of them
     most = sorted(filter(held.get, held), key=lambda name: (-len(held[name]), name))
     is_new = not Prediction(cluster).assignments

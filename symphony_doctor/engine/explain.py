@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -33,17 +33,19 @@ def explain(outcomes: Iterable[Outcome]) -> tuple[ReportedFinding, ...]:
     """Return all findings with ids and causes: each root cause, then what it explains, worst first."""
     every = tuple(outcomes)
     checks = {outcome.check.code: outcome.check for outcome in every}
-    found = sorted(_identified(every), key=lambda item: item.id)
+    protecting = {code for code, rule in checks.items() if rule.protects_data}
+    return _root_first(_with_causes(_identified(every), checks), protecting)
+
+
+def _with_causes(findings: Iterable[ReportedFinding], checks: Mapping[str, Check]) -> list[ReportedFinding]:
+    found = sorted(findings, key=lambda item: item.id)
     candidates = _Candidates(found)
     causes: dict[str, str] = {}
     for item in found:
         cause = _cause(item, checks[item.code], candidates, causes)
         if cause is not None:
             causes[item.id] = cause
-    protecting = {code for code, rule in checks.items() if rule.protects_data}
-    found = [replace(item, cause=causes.get(item.id)) for item in found]
-    del candidates, causes  # they are as large as the findings
-    return _root_first(found, protecting)
+    return [replace(item, cause=causes.get(item.id)) for item in found]
 
 
 def finding_id(code: str, finding: Finding) -> str:

@@ -259,15 +259,16 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
         load_templates()
         # before the reports are searched: logs can contain secrets that were unknown so far
         texts = [*readable_texts(cluster, answers, logs, wish.since, known, shown, names)]
-        needed, secret = clean([BundleFile(SNAPSHOT, to_json(Snapshot, told))], known)
-        texts, further = clean(texts, known)
+        needed, omitted_snapshot = clean([BundleFile(SNAPSHOT, to_json(Snapshot, told))], known)
+        texts, omitted_texts = clean(texts, known)
         compressed = {each: compress(each, snapshot.observed_at) for each in (*needed, *texts)}
         report, as_json, as_text = reports()
-    findings, withheld = clean([as_json], known)
-    pages, unshown = clean([as_text, _report_file(REPORT_HTML, "html", report)], known)
+    findings, omitted_findings = clean([as_json], known)
+    pages, omitted_pages = clean([as_text, _report_file(REPORT_HTML, "html", report)], known)
     needed, wanted = [*needed, *findings], [*pages, *texts]
     needed.append(mask_report((*needed, *wanted), lambda mark: str(known.kind_of(mark) or "secret of a different run")))
-    files, omitted = fit(needed, wanted, wish.limit)
+    unmaskable = (*omitted_snapshot, *omitted_findings, *omitted_pages, *omitted_texts)
+    files, too_large = fit(needed, wanted, wish.limit)
     manifest = Manifest(
         kind=KIND,
         schema=SCHEMA,
@@ -277,7 +278,7 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
         fingerprints=key_name(key),
         nodes=tuple(node.name for node in shown.nodes),
         files=(),
-        left_out=(*omitted, *secret, *withheld, *unshown, *further, *_unasked(wish, answers)),
+        left_out=(*too_large, *unmaskable, *_unasked(wish, answers)),
         directories=tuple(map(show, _places(request))),
     )
     path = output if output is not None else Path(file_name(show(host), snapshot.observed_at))

@@ -49,7 +49,7 @@ _RUN: Final = re.compile(rb"[A-Za-z0-9+/_-]{24,}")
 
 def runs(document: bytes) -> frozenset[bytes]:
     """Return each long run once, whole; twice as fast as a pattern finds them."""
-    return frozenset([run for run in set(document.translate(_DIVIDED).split()) if len(run) >= SHORTEST])
+    return frozenset(run for run in set(document.translate(_DIVIDED).split()) if len(run) >= SHORTEST)
 
 
 def is_run(text: bytes) -> bool:

@@ -218,7 +218,7 @@ def _unheard(consumer: _ConsumerDetail) -> Iterator[str]:
 class JszPages:
     """The JSZ of one server, joined page by page: all of the JSON would take several times the memory of its values.
 
-    With ``known`` configurations, the pages need none. ``lacks_configs`` tells that a stream was not among them.
+    If ``known`` is set, pages can omit stream configurations. ``lacks_configs`` is true if a stream is not in it.
     Streams share their values with those of an ``earlier`` sample of the same server.
     """
 
@@ -228,7 +228,6 @@ class JszPages:
         self._earlier = {account: tuple(own) for account, own in groupby(earlier, attrgetter("account"))}
         self._read_config = read_config
         self._known = known
-        self.needs_configs = known is None
         self.lacks_configs = False
         self._first: Jsz | None = None
         self._accounts: list[str] = []
@@ -245,6 +244,11 @@ class JszPages:
             before = {each.config.name: each for each in self._earlier.get(key, ())}
             self._streams += [_sharing(self._stream(key, each), before) for each in account.stream_detail or ()]
         return len(details)
+
+    @property
+    def needs_configs(self) -> bool:
+        """Return whether the request must include stream configurations."""
+        return self._known is None
 
     @property
     def accounts(self) -> int:
