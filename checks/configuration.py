@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     Missing,
     NatsConfig,
     Node,
+    Reason,
     Remedy,
     Risk,
     Same,
@@ -84,7 +85,9 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _without_files(node, source)
             continue
         for name, evidence in (("symphony.config", node.symphony_config), ("nats.config", node.nats_config)):
-            if isinstance(evidence, Missing) and evidence.state in _LACKING:
+            if isinstance(evidence, Missing) and (
+                evidence.state in _LACKING or evidence.reason is Reason.LINK_NOT_FOLLOWED
+            ):
                 yield Gap(node.name, evidence)
             elif isinstance(evidence, Missing):
                 yield _unreadable(node, name, evidence.where, evidence.why)

@@ -112,6 +112,13 @@ class Reason(StrEnum):
     )
     """The detail is the verb, the resource and the namespace, as ``kubectl auth can-i`` takes them."""
 
+    LINK_NOT_FOLLOWED = (
+        "link not followed",
+        State.DENIED,
+        "{where} is behind a link to {detail}, which the doctor does not trust. Run it as the owner of the node",
+    )
+    """Other users can change the link, or the node's owner cannot read its target. The detail is the target."""
+
     LINK_LOOP = "loop of symbolic links", State.UNREADABLE, "{where} is a loop of symbolic links"
     NO_DIRECTORY_IN_PATH = (
         "part of the path is not a directory",

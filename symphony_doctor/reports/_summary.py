@@ -207,6 +207,7 @@ _ACCESS: Final = {
     Reason.CREDENTIALS_REFUSED: ". Use credentials of the system account (--creds FILE)",
     Reason.NOT_SYSTEM_ACCOUNT: "",
     Reason.PERMISSION_DENIED: "",
+    Reason.LINK_NOT_FOLLOWED: "",
     Reason.REMOTE_PERMISSION_DENIED: "",
     Reason.KUBERNETES_PERMISSION: "",
 }

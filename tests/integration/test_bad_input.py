@@ -95,16 +95,17 @@ def test_cf001_fault_unusable_file(case: str, name: str, tree: Path) -> None:
 
 @pytest.mark.parametrize("name", ["nats.config", "symphony.config"])
 def test_cf001_near_miss_a_link_that_root_does_not_follow(name: str, tree: Path) -> None:
-    """A link out of the directory may lead to a file in good order: to root it is not looked at; to others a device."""
+    """Root does not follow a link that every user can change: that is an access problem, not a fault."""
     path = tree / "node2" / name
     path.unlink()
     path.symlink_to("/dev/zero")
+    path.parent.chmod(0o777)
     done = diagnose(tree)
     if os.geteuid():
         assert "is a character device; expected a file" in done.findings("CF001")[0]["evidence"][0]["actual"]
         return
     assert not done.findings("CF001")
-    assert done.check("CF001")["status"] == "skipped"
+    assert (done.check("CF001")["status"], done.check("CF001")["unproven"]) == ("skipped", True)
     assert f"{path} is behind a link to /dev/zero" in json.dumps(done.check("CF001"))
 
 

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress, write_node
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
@@ -286,13 +286,14 @@ def test_a_link_that_was_found_is_not_followed_out_of_the_directory(
     (tmp_path / "streams").mkdir()
     (node / "accounts" / "out.jwt").symlink_to(secret)
     (node / "accounts" / "in.jwt").symlink_to("torn.jwt")
+    (node / "accounts").chmod(0o777)
     files = behind(node)
     found, _ = look(node, files)
 
     assert isinstance(found.account_files, Seen)
     flaws = {each.name: each.token for each in found.account_files.value if not hasattr(each.token, "subject")}
     assert set(flaws) == {"out.jwt", "in.jwt", "torn.jwt"}
-    assert "The doctor does not follow it on another host" in str(flaws["out.jwt"])
+    assert "which the doctor does not trust" in str(flaws["out.jwt"])
     assert str(flaws["in.jwt"]) == str(flaws["torn.jwt"])
 
 
@@ -304,7 +305,7 @@ def test_a_link_in_the_nodes_own_directory_is_its_peoples_way(node: Path, behind
     assert without_disk(look(node, behind(node))[0]) == without_disk(look(node, LOCAL)[0])
 
 
-def test_root_follows_no_link_out_of_the_directory_itself_either(
+def test_root_follows_a_link_out_of_the_directory_unless_others_can_change_it(
     node: Path, tmp_path: Path, behind: Callable[..., RemoteFiles]
 ) -> None:
     (tmp_path / "secret").write_text("not for the doctor")
@@ -312,9 +313,12 @@ def test_root_follows_no_link_out_of_the_directory_itself_either(
     (node / "folder").symlink_to(tmp_path)
     (node / "own").symlink_to("accounts/torn.jwt")
 
+    for path in (node / "file", node / "folder" / "secret"):
+        assert settled(behind(node, by_root=True), path) == Seen(b"not for the doctor", str(path))
+    node.chmod(0o777)
     as_root, as_owner = behind(node, by_root=True), behind(node)
     for path in (node / "file", node / "folder" / "secret"):
-        assert "outside the node's directory" in missing(settled(as_root, path)).why
+        assert missing(settled(as_root, path)).reason is Reason.LINK_NOT_FOLLOWED
         assert settled(as_owner, path) == Seen(b"not for the doctor", str(path))
     assert settled(as_root, node / "own") == Seen(b"eyJ", str(node / "own"))
 
@@ -325,7 +329,9 @@ def test_a_link_in_a_directory_that_was_not_listed_is_not_followed_out(
     (tmp_path / "secret").write_text("not for the doctor")
     (node / "accounts" / "out.jwt").symlink_to(tmp_path / "secret")
 
-    assert "outside the node's directory" in missing(settled(behind(node), node / "accounts" / "out.jwt")).why
+    (node / "accounts").chmod(0o777)
+
+    assert missing(settled(behind(node), node / "accounts" / "out.jwt")).reason is Reason.LINK_NOT_FOLLOWED
 
 
 def test_a_directory_that_is_not_there_is_a_slip_in_the_url(tmp_path: Path, behind: Callable[..., RemoteFiles]) -> None:

@@ -1,4 +1,4 @@
-"""The files of a node on this machine as root reads them: no link leads out of the node's directory.
+"""The files of a node on this machine as root reads them: only trusted ``links`` lead out of its directory.
 
 Who may write there need not be root. A link of theirs to a file that they may not read would have root read it for
 them, and the opening alone of some devices does something. So what is at a path is looked at before it is opened, and
@@ -20,6 +20,7 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files import reading as files
 from symphony_doctor.sources.files.file_system import LOCAL, AccountStreams, Kind, LocalFileSystem, OpenLog, read_each
+from symphony_doctor.sources.files.links import local_entry, trusted_target
 
 T = TypeVar("T")
 
@@ -29,8 +30,8 @@ _DESCRIPTORS: Final = "/proc/self/fd"
 class ConfinedFiles:
     """The files of ``directory`` on this machine.
 
-    A path out of it is what a setting names, such as a store on another disk: that is read, and once it was listed no
-    link leads out of it either.
+    A path out of it is what a setting names, such as a store on another disk: that is read, and once it was listed the
+    same holds for its links.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -98,9 +99,9 @@ class ConfinedFiles:
                 os.close(plain[0])
         try:
             with self._looked_at(path) as (same, real, mode):
-                if stat.S_ISDIR(mode) and self._home(path) is None:
+                if stat.S_ISDIR(mode) and (self._home(path) is None or not self._is_at_home(real)):
                     # another thread may be looking into the one that was
-                    self._homes = {**self._homes, _absolute(path): real}
+                    self._homes = {_absolute(path): real, **self._homes}
                 return files.list_directory(same, limit, where)
         except (OSError, ValueError) as error:
             return files.read_failure(error, where, "a directory")
@@ -144,6 +145,9 @@ class ConfinedFiles:
         text = _absolute(path)
         return next((real for home, real in self._homes.items() if _within(text, home)), None)
 
+    def _is_at_home(self, real: str) -> bool:
+        return any(_within(real, each) for each in self._homes.values())
+
     def _open_plain(self, folder: Path | str) -> tuple[int, str] | None:
         """Open a folder that lies just where its path says, with no link on the way; ``None`` for all else.
 
@@ -169,11 +173,10 @@ class ConfinedFiles:
             same, real = f"{_DESCRIPTORS}/{handle}", _real(handle)
             home = self._home(path)
             # links from a directory that a setting names back into the node's own are no way out
-            if home is not None and not any(_within(real, each) for each in self._homes.values()):
-                why = (
-                    f"behind a link to {real}, outside the node's directory. root does not follow it; run as its owner"
-                )
-                raise OSError(errno.EXDEV, why, str(path))
+            is_outside = home is not None and not self._is_at_home(real)
+            # a link that was swapped since the opening leads elsewhere now
+            if is_outside and trusted_target(os.path.join(os.getcwd(), path), str(home), local_entry) != real:  # noqa: PTH109, PTH118
+                raise files.link_error(path, real)
             yield same, real, os.fstat(handle).st_mode
         finally:
             os.close(handle)

@@ -135,10 +135,15 @@ def read_failure(error: OSError | ValueError, where: str, expected: str) -> Miss
         return Missing.of(Reason.LINK_LOOP, where)
     if error.errno == errno.EXDEV:
         # the file may well be fine: nothing may be concluded from not looking at it
-        return Missing.of(Reason.NOT_READ, where, f"is {error.strerror}")
+        return Missing.of(Reason.LINK_NOT_FOLLOWED, where, str(error.filename2))
     if error.errno == errno.ENOTDIR:
         return Missing.of(Reason.NO_DIRECTORY_IN_PATH, where, expected)
     return Missing.of(Reason.UNREADABLE, where, (error.strerror or "cannot be read").lower())
+
+
+def link_error(path: Path | str, target: str) -> OSError:
+    """Return the error for a path behind a link that is not followed."""
+    return OSError(errno.EXDEV, "the link is not followed", str(path), None, target)
 
 
 def too_large(size: int, limit: int, where: str) -> Missing:

@@ -11,6 +11,7 @@ import errno
 import io
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
@@ -21,7 +22,8 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import AccountStreams, Kind, OpenLog, UnreachedError, read_each
-from symphony_doctor.sources.files.reading import too_large
+from symphony_doctor.sources.files.links import Entry, trusted_target
+from symphony_doctor.sources.files.reading import link_error, too_large
 from symphony_doctor.sources.remote.script import (
     FILE_LIMIT,
     AnswerError,
@@ -225,12 +227,8 @@ class RemoteFiles:
     def open_log(self, path: Path) -> OpenLog:
         """Open a log that was fetched. Raises ``OSError`` as for a file of this machine."""
         key = self._key(path) or ""
-        if self._leads_out(key) is not None:
-            raise OSError(
-                errno.EXDEV,
-                "behind a link out of the node's directory, which the doctor does not follow on another host",
-                str(path),
-            )
+        if (out := self._leads_out(key)) is not None:
+            raise link_error(path, out)
         found = self.facts.logs.get(key)
         if found is None or found.status.kind in "nl":
             raise OSError(errno.ENOENT, "no such file", str(path))
@@ -374,15 +372,30 @@ class RemoteFiles:
             self._follows_out(f"{directory}/{name}")
 
     def _follows_out(self, link: str) -> str | None:
-        """Return where a link leads, and note it, if that is out of the node's directory and of its own."""
+        """Return where a link leads, and note it, if it is not trusted and leaves the node's directory and its own."""
         directory = link.rpartition("/")[0]
         if directory == self.directory and not self.by_root:
             # what stands in the node's own directory was put there by its people: a store on another disk, say
             return None
         target, *homes = (self._real(each) for each in (link, directory, self.directory))
         if target and all(homes) and not any(f"{target}/".startswith(f"{home}/") for home in homes):
-            self._links[link] = target
+            unknown: list[str] = []
+            if trusted_target(link, str(homes[0]), partial(self._entry, unknown)) != target and not unknown:
+                self._links[link] = target
+            # with all directories on both ways at once, most links take one round
+            for path in (*unknown, link, target, str(homes[0])) if unknown else ():
+                for each in map(str, (path, *Path(path).parents)):
+                    if each not in self.facts.entries:
+                        self._want(Query("O", each))
+            if unknown:
+                raise _NotHereYetError
         return self._links.get(link)
+
+    def _entry(self, unknown: list[str], path: str) -> Entry | None:
+        """Return the entry at a path; add the path to ``unknown`` if the host was not asked for it yet."""
+        if path not in self.facts.entries and "\n" not in path:
+            unknown.append(path)
+        return self.facts.entries.get(path)
 
     def _leads_out(self, key: str) -> str | None:
         """Return where a link leads that is in the way to a path, where that is out of the node's directory."""
@@ -409,5 +422,4 @@ class RemoteFiles:
 
 
 def _not_followed(where: str, target: str) -> Missing:
-    why = f"is behind a link to {target}, outside the node's directory. The doctor does not follow it on another host"
-    return Missing.of(Reason.NOT_READ, where, why)
+    return Missing.of(Reason.LINK_NOT_FOLLOWED, where, target)

@@ -7,6 +7,7 @@ with a dot, and is answered in the same order:
     R path      the same; its content follows with the others' in tar archives at the end
     L path      the same, and the names in it with what each is
     C path      the path without links
+    O path      its line of ls: type, permissions, owner, and the content of a link
     S path      its size in bytes
     D path      the line of df for its disk, its total and free inodes, the type of its file system; its inode and ctime
     N           the ports on which something listens, in hexadecimal digits
@@ -25,6 +26,7 @@ from __future__ import annotations
 import io
 import os
 import re
+import stat
 import tarfile
 from collections.abc import Iterator
 from typing import Final
@@ -33,6 +35,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
+from symphony_doctor.sources.files.links import Entry
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
 """Bytes of one file; a larger one stays where it is."""
@@ -96,6 +99,7 @@ answer() {
   R) what "$2"; echo "$k$r$h" >&3; [ "$k$r" != fr ] || printf '%s\n' "$2";;
   L) what "$2"; [ -x "$2" ] || r=-; echo "$k$r$h" >&3; [ "$k$r" != dr ] || names "$2" >&3; echo >&3;;
   C) line "$(real "$2" 2>/dev/null)" >&3;;
+  O) line "$(QUOTING_STYLE=literal ls -ldn "$2" 2>/dev/null)" >&3;;
   S) set -- $(ls -Lldn "$2" 2>/dev/null); line "$5" >&3;;
   D) line "$(df -Pk "$2" 2>/dev/null | tail -n 1) $(stat -f -c '%c %d %T' "$2" 2>/dev/null)|$(
     stat -Lc '%i %Z %z' "$2" 2>/dev/null)" >&3;;
@@ -228,6 +232,7 @@ class HostFacts(Struct):
     status: dict[str, Status] = field(default_factory=dict)
     names: dict[str, tuple[tuple[str, str], ...]] = field(default_factory=dict)
     real: dict[str, str] = field(default_factory=dict)
+    entries: dict[str, Entry | None] = field(default_factory=dict)
     sizes: dict[str, int | None] = field(default_factory=dict)
     disks: dict[str, Disk | None] = field(default_factory=dict)
     ports: frozenset[int] | None = None
@@ -256,24 +261,31 @@ def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes) -> None:
     """Add the answers to a round to what is known. Raises ``AnswerError``."""
     reader = io.BytesIO(data)
     for ask in asks:
-        if ask.verb in {"P", "R", "L"}:
-            facts.status[ask.path] = _status(_line(reader))
-        if ask.verb == "R":
+        _add_answer(facts, ask, reader)
+    _unpack(facts, {ask.path for ask in asks if ask.verb == "R"}, data[reader.tell() :])
+
+
+def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:
+    if ask.verb in {"P", "R", "L"}:
+        facts.status[ask.path] = _status(_line(reader))
+    match ask.verb:
+        case "R":
             facts.read.add(ask.path)
-        elif ask.verb == "L":
+        case "L":
             facts.names[ask.path] = tuple(_names(reader))
-        elif ask.verb == "C":
+        case "C":
             facts.real[ask.path] = _line(reader)
-        elif ask.verb == "S":
+        case "O":
+            facts.entries[ask.path] = _entry(_line(reader), ask.path)
+        case "S":
             size = _line(reader)
             facts.sizes[ask.path] = int(size) if re.fullmatch(r"[0-9]{1,18}", size) else None
-        elif ask.verb == "D":
+        case "D":
             facts.disks[ask.path] = _disk(_line(reader), ask.path)
-        elif ask.verb == "N":
+        case "N":
             facts.ports = frozenset(int(each, 16) for each in re.findall(r"\b[0-9A-F]{4}\b", _line(reader)))
-        elif ask.verb == "G":
+        case "G":
             facts.logs.update((path, _log(reader)) for path in ask.paths)
-    _unpack(facts, {ask.path for ask in asks if ask.verb == "R"}, data[reader.tell() :])
 
 
 def server_processes(report: bytes) -> tuple[ServerProcess, ...]:
@@ -299,6 +311,16 @@ def _status(text: str) -> Status:
     if not re.fullmatch(r"[dfpscblnotx][r-][l-]", text):
         raise AnswerError(f"expected the type of a file, found {text[:20]!r}")
     return Status(text[0], text[1] == "r", text[2] == "l")
+
+
+def _entry(text: str, path: str) -> Entry | None:
+    found = re.match(r"(\S)(\S{9})\S?\s+\d+\s+(\d{1,10})\s+(\d{1,10})\s", text)
+    if found is None:
+        return None
+    kind = {"d": stat.S_IFDIR, "l": stat.S_IFLNK}.get(found[1], stat.S_IFREG)
+    rights = int("".join("0" if each in "-ST" else "1" for each in found[2]), 2)
+    sticky = stat.S_ISVTX if found[2][-1] in "tT" else 0
+    return Entry(kind | sticky | rights, int(found[3]), int(found[4]), text.partition(f" {path} -> ")[2])
 
 
 def _names(reader: io.BytesIO) -> Iterator[tuple[str, str]]:

@@ -1,4 +1,4 @@
-"""Root follows no link out of a node's directory, however it is made and whenever it appears."""
+"""Root follows no link that others can change out of a node's directory, whenever it appears."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.sources.files import reading as plain_files
 from symphony_doctor.sources.files.confined_files import ConfinedFiles, local_files
 from symphony_doctor.sources.files.file_system import LOCAL
@@ -21,6 +21,7 @@ def node(tmp_path: Path) -> Path:
     directory = tmp_path / "node"
     (directory / "storage" / "jetstream").mkdir(parents=True)
     (directory / "nats.config").write_text("port: 4222")
+    directory.chmod(0o777)
     outside = tmp_path / "outside"
     outside.mkdir()
     (outside / "shadow").write_text("not for the doctor")
@@ -29,8 +30,7 @@ def node(tmp_path: Path) -> Path:
 
 def refused(found: Evidence[bytes] | Evidence[tuple[str, ...]]) -> None:
     assert isinstance(found, Missing)
-    assert found.state is State.NOT_ASKED
-    assert "outside the node's directory. root does not follow it; run as its owner" in found.why
+    assert (found.state, found.reason) == (State.DENIED, Reason.LINK_NOT_FOLLOWED)
 
 
 @pytest.mark.parametrize("target", ["{outside}/shadow", "../outside/shadow", "/proc/self/root{outside}/shadow"])
@@ -42,7 +42,7 @@ def test_a_link_to_a_file_out_of_the_directory_is_not_followed(node: Path, tmp_p
     )
     refused(ConfinedFiles(node).read_file(node / "symphony.config", LIMIT))
     refused(ConfinedFiles(node).read_file(str(node / "storage" / ".." / "symphony.config"), LIMIT))
-    with pytest.raises(OSError, match="outside the node's directory"):
+    with pytest.raises(OSError, match="the link is not followed"):
         ConfinedFiles(node).open_log(node / "symphony.config")
 
 
@@ -60,6 +60,7 @@ def test_no_link_on_the_way_to_what_there_are_thousands_of_is_followed(node: Pat
     (node / "plain").mkdir()
     (node / "plain" / name).write_text("for the doctor")
     (node / "linked").mkdir()
+    (node / "linked").chmod(0o777)
     (node / "linked" / name).symlink_to(outside / name)
     (node / "elsewhere").symlink_to(outside)
     (node / "inside").symlink_to(node / "plain")
@@ -100,6 +101,7 @@ def test_a_directory_that_only_begins_with_the_same_name_is_outside(node: Path) 
 def test_a_store_that_only_begins_with_the_same_name_is_one_that_a_setting_names(node: Path, tmp_path: Path) -> None:
     store = node.with_name("node2")
     store.mkdir()
+    store.chmod(0o777)
     (store / "out").symlink_to(tmp_path / "outside" / "shadow")
     files = ConfinedFiles(node)
 
@@ -128,6 +130,7 @@ def test_links_within_the_directory_and_the_directory_itself_are_followed(node: 
 def test_out_of_a_directory_that_a_setting_names_no_link_leads_either(node: Path, tmp_path: Path) -> None:
     store = tmp_path / "disk" / "jetstream"
     store.mkdir(parents=True)
+    store.chmod(0o777)
     (store / "meta.inf").write_text("{}")
     (store / "out").symlink_to(tmp_path / "outside" / "shadow")
     (store / "back").symlink_to(node / "nats.config")
@@ -137,6 +140,15 @@ def test_out_of_a_directory_that_a_setting_names_no_link_leads_either(node: Path
     assert files.read_file(store / "meta.inf", LIMIT) == Seen(b"{}", str(store / "meta.inf"))
     assert isinstance(files.read_file(store / "back", LIMIT), Seen)
     refused(files.read_file(store / "out", LIMIT))
+
+
+def test_a_store_on_another_disk_is_read_through_its_link(node: Path, tmp_path: Path) -> None:
+    node.chmod(0o755)
+    (node / "disk").symlink_to(tmp_path / "outside")
+    files = ConfinedFiles(node)
+
+    assert files.list_directory(node / "disk", LIMIT) == Seen(("shadow",), str(node / "disk"))
+    assert [each.get() for each in files.read_files(node / "disk", ["shadow"], LIMIT)] == [b"not for the doctor"]
 
 
 def test_what_is_swapped_in_while_it_is_read_is_not_read(
