@@ -77,7 +77,7 @@ def current_logs(cluster: Cluster) -> tuple[dict[str, Seen[tuple[Log, ...]]], tu
 
 def _is_history(cluster: Cluster, name: str, log: Log) -> bool:
     node = cluster.node(name)
-    if log.last_at is None or node is None:
+    if log.last_at is None or node is None or (log.is_original and node.is_up):
         return False
     longest = _LONGEST_SILENCE if isinstance(node.server, Seen) and not _is_of_server(node, log) else _LONGEST_COPY
     return cluster.observed_at - log.last_at > longest
@@ -134,9 +134,9 @@ def _goes_on(log: Log, event: LogEvent, end: float | None, lasts: float, silent:
 def _end(cluster: Cluster, node: Node, log: Log) -> float | None:
     """Return until when the log is known to tell all: now, where it is of the server that runs, else its end.
 
-    It is that server's if both started at the same moment; a clock or a zone that is off shows there, too.
+    It is that server's if it was read on its host, or if both started at the same moment.
     """
-    if log.last_at is not None and _is_of_server(node, log):
+    if log.last_at is not None and (_is_of_server(node, log) or (log.is_original and node.is_up)):
         return max(log.last_at, cluster.observed_at)
     return log.last_at
 

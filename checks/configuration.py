@@ -47,6 +47,7 @@ _PLACE = re.compile(r"(?::\d+){1,2}$")
 """Line and column behind the path of a file."""
 
 _LACKING = frozenset({State.NOT_ASKED, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED, State.CONTRADICTORY})
+_NOT_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
 
 
 @check(
@@ -85,9 +86,7 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _without_files(node, source)
             continue
         for name, evidence in (("symphony.config", node.symphony_config), ("nats.config", node.nats_config)):
-            if isinstance(evidence, Missing) and (
-                evidence.state in _LACKING or evidence.reason is Reason.LINK_NOT_FOLLOWED
-            ):
+            if isinstance(evidence, Missing) and (evidence.state in _LACKING or evidence.reason in _NOT_READ):
                 yield Gap(node.name, evidence)
             elif isinstance(evidence, Missing):
                 yield _unreadable(node, name, evidence.where, evidence.why)

@@ -55,6 +55,7 @@ def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraf
             cpu_throttling=each.cpu_throttling,
             memory_use=each.memory_use,
             pod=each.pod,
+            instance=each.instance,
             ui=scope.no_ui_address,
         )
         members.append(NodeDraft(node, configured, directory=each.directory))

@@ -22,7 +22,7 @@ from symphony_doctor.formats.json_places import Index, Leaf, Scalar
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, Reason, decode
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.formats.position import Position
+from symphony_doctor.formats.position import FormatError, Position
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.formats.secrets.find import FINGERPRINT, jwts
@@ -125,6 +125,16 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> SymphonyConfig:
         identities=_identities(leaves, paths),
         byte_order_mark=marked,
     )
+
+
+def storage_location(raw: bytes) -> str:
+    """Return ``storage.location`` of the file; nothing if it has none, or is not valid."""
+    try:
+        leaves = json_places.leaves(json_places.text_of(raw, "")[0], "")
+    except FormatError:
+        return ""
+    found = next((leaf.value for leaf in leaves if leaf.path == ("storage", "location")), "")
+    return found if isinstance(found, str) and found.isprintable() else ""
 
 
 def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:

@@ -12,6 +12,7 @@ from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, OperatorIdentity, Preloaded, Token
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import (
     JetStream,
     MetaGroup,
@@ -33,6 +34,7 @@ from symphony_doctor.model.server import (
     Health,
     LostClient,
     MemoryUse,
+    Ping,
     Route,
     RouteGreeting,
     Running,
@@ -77,6 +79,8 @@ class Kind(StrEnum):
     CPU_THROTTLING = "cpu_throttling"
     MEMORY_USE = "memory_use"
     POD = "pod"
+    INSTANCE = "instance"
+    PING = "ping"
     UI = "ui"
 
     LOAD_BALANCERS = "load_balancers"
@@ -200,6 +204,10 @@ class Node(Struct, frozen=True):
     """the pod that the node runs in; absent where it runs in none"""
     ui: Evidence[Ui] = NOT_ASKED
     """responses of the Symphony web interface"""
+    instance: Evidence[Instance] = NOT_ASKED
+    """the unit or process that runs the node on its host; absent for a copy of its directory"""
+    ping: Evidence[Ping] = NOT_ASKED
+    """name, version and clock of the server, as it reports them to an ordinary account (STATZ)"""
 
     def configured(self, *keys: str) -> Evidence[NatsConfig]:
         """Return nats.config; missing where one of the settings, such as ``jetstream.max_mem``, is unknown."""

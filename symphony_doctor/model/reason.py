@@ -120,6 +120,20 @@ class Reason(StrEnum):
     """Other users can change the link, or the node's owner cannot read its target. The detail is the target."""
 
     LINK_LOOP = "loop of symbolic links", State.UNREADABLE, "{where} is a loop of symbolic links"
+    DATA_NOT_FOUND = (
+        "data directory not found",
+        State.NOT_ASKED,
+        "{detail} is not in {where}, and no unit or process shows the working directory of the server",
+    )
+    """The detail is the path in nats.config."""
+
+    ONLY_DATA = (
+        "data directory without configuration",
+        State.DENIED,
+        "{where} is the data directory of a node. Use --node with {detail}",
+    )
+    """The detail is the directory of the configuration, or a description of it."""
+
     NO_DIRECTORY_IN_PATH = (
         "part of the path is not a directory",
         State.UNREADABLE,

@@ -95,6 +95,20 @@ class Server(Struct, frozen=True):
         return next((each for each in self.listeners if each.port is port), None)
 
 
+class Ping(Struct, frozen=True):
+    """The response of a server to a request that every account can send to all servers (STATZ).
+
+    ``clock_offset`` and ``round_trip`` are as in ``Server``.
+    """
+
+    server_id: str
+    server_name: str
+    version: str
+    cluster_name: str
+    clock_offset: float
+    round_trip: float
+
+
 class LostClient(Struct, frozen=True):
     """A client whose connections a server ended for one reason, in the server's words (CONNZ).
 

@@ -208,6 +208,7 @@ _ACCESS: Final = {
     Reason.NOT_SYSTEM_ACCOUNT: "",
     Reason.PERMISSION_DENIED: "",
     Reason.LINK_NOT_FOLLOWED: "",
+    Reason.ONLY_DATA: "",
     Reason.REMOTE_PERMISSION_DENIED: "",
     Reason.KUBERNETES_PERMISSION: "",
 }

@@ -23,7 +23,7 @@ from symphony_doctor.sources.logs.nodes import with_logs, without_logs
 from symphony_doctor.sources.network import query_network
 from symphony_doctor.sources.node import store_state
 from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
-from symphony_doctor.sources.node_environment import LocalServers, server_environment, server_working_directory
+from symphony_doctor.sources.node_environment import LocalServers, server_environment
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import (
     Address,
@@ -84,7 +84,7 @@ async def collect(
             fingerprint,
             partial(server_environment, each, LOCAL if each.host is None else hosts.files(each), servers=servers),
             with_read_progress(hosts.files(each), each.place, request.control.progress),
-            partial(server_working_directory, each, servers),
+            partial(hosts.instance, each, servers),
             read_data=request.read_data,
         )
         for each in nodes

@@ -1,4 +1,4 @@
-"""The environment of a node's own server, which nats.config takes ``$variables`` from, and its working directory.
+"""The environment of a node's own server, which nats.config takes ``$variables`` from, and its unit and process.
 
 Believed, variable by variable: the process that runs, else the unit of systemd, else the service of Compose. The
 doctor's own environment is that of no node.
@@ -19,17 +19,21 @@ from msgspec import Struct
 
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.sources.discovery.search import Search, directories_in
+from symphony_doctor.model.instance import Instance
+from symphony_doctor.sources.discovery.search import FILES, Search, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 from symphony_doctor.sources.files.reading import list_directory, read_file
-from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
+from symphony_doctor.sources.remote.host import SshHost
 
 if TYPE_CHECKING:
+    from symphony_doctor.sources.remote.files import RemoteFiles
     from symphony_doctor.sources.remote.script import ServerProcess
 
 _SERVER = lazy_pattern(r"(?:.*/)?(?:symphony(?!-doctor)|nats-server)[\w.-]*", re.IGNORECASE)
 _INTERPRETER = lazy_pattern(r"(?:.*/)?(?:java|node|python[\d.]*|sh|bash)")
+_IN_UNIT = lazy_pattern(r"/(symphony(?!-doctor)[\w.@-]*)\.service$", re.MULTILINE)
 _WITH_VALUE = frozenset({"-cp", "-classpath", "--class-path", "-p", "--module-path"})
 """Options of java that the next word belongs to."""
 _LIMIT = 1024 * 1024
@@ -51,7 +55,7 @@ class LocalServers:
     """The servers of this machine, and the units that start them. Each are looked for once, when first asked for."""
 
     def __init__(self, root: Path = Path("/")) -> None:
-        self._search = Search(root)
+        self.search = Search(root)
         self._processes = root / "proc"
         self._found: tuple[LocalServer, ...] | None = None
         self._units: tuple[SymphonyUnit, ...] | None = None
@@ -61,7 +65,7 @@ class LocalServers:
         """Return the units of systemd that start Symphony."""
         with self._looking:
             if self._units is None:
-                self._units = tuple(units(self._search))
+                self._units = tuple(units(self.search))
         return self._units
 
     def of(self, node: NodeDirectory) -> list[LocalServer]:
@@ -91,15 +95,42 @@ def server_environment(
     return found | _agreed(_variables(each.process) for each in servers.of(node))
 
 
-def server_working_directory(node: NodeDirectory, servers: LocalServers) -> Path | None:
-    """Return the directory that the running server of a node works in: relative paths in nats.config count from it.
-
-    It is ``None`` where no process of this machine serves the node, or where several do.
-    """
-    if node.host is not None or node.container is not None:
+def local_instance(node: NodeDirectory, servers: LocalServers) -> Instance | None:
+    """Return the unit and the process of a node of this machine; ``None`` if it has neither."""
+    if node.container is not None:
         return None
-    found = {each for server in servers.of(node) if (each := _working_directory(server.process))}
-    return found.pop() if len(found) == 1 else None
+    own = servers.of(node)
+    working = {str(path) for server in own if (path := _working_directory(server.process))}
+    unit = _unit_of(node.directory, servers.search, servers.units())
+    name = next((each for server in own if (each := _unit_in(server.process))), "")
+    return _instance(unit, working, has_process=bool(own), sees_all=os.geteuid() == 0, unit_name=name)
+
+
+def remote_instance(node: NodeDirectory, files: RemoteFiles) -> Instance | None:
+    """Return the same of a node on another host or in a container. Call it in ``settle``."""
+    own = processes_of(node, files.processes())
+    search = Search(Path("/"), files=files)
+    unit = _unit_of(node.directory, search, units(search, by_name=True)) if isinstance(node.host, SshHost) else None
+    # the process of a unit need not name its directory
+    is_listed = bool(own) or (unit is not None and any(map(_is_server, files.processes())))
+    working = {each.directory for each in own if each.directory}
+    return _instance(unit, working, has_process=bool(own), sees_all=files.by_root and not is_listed)
+
+
+def _instance(
+    unit: SymphonyUnit | None, working: set[str], *, has_process: bool, sees_all: bool, unit_name: str = ""
+) -> Instance | None:
+    directory = working.pop() if len(working) == 1 else unit.working_directory if unit is not None else ""
+    if unit is None:
+        return Instance(unit_name, directory, is_running=True) if has_process else None
+    is_stopped = sees_all and _SERVER.fullmatch(unit.program) is not None
+    return Instance(unit.name, directory, True if has_process else False if is_stopped else None)
+
+
+def _unit_in(process: Path) -> str:
+    """Return the unit of Symphony that a process belongs to by its cgroup, such as one of ``systemd-run``."""
+    found = _IN_UNIT.search("".join(_texts(process / "cgroup")))
+    return found[1] if found else ""
 
 
 def services_of(nodes: Iterable[NodeDirectory], root: Path = Path("/")) -> dict[str, str]:
@@ -112,8 +143,8 @@ def services_of(nodes: Iterable[NodeDirectory], root: Path = Path("/")) -> dict[
     for node in nodes:
         found[node.place] = node.service
         if not node.service and node.host is None and node.container is None:
-            names = {unit.name for unit in _units_of(node.directory, search, servers.units())}
-            found[node.place] = f"systemctl {{action}} {shlex.quote(names.pop())}" if len(names) == 1 else ""
+            unit = _unit_of(node.directory, search, servers.units())
+            found[node.place] = f"systemctl {{action}} {shlex.quote(unit.name)}" if unit is not None else ""
     return found
 
 
@@ -138,10 +169,16 @@ def _units_of(directory: Path, search: Search, machine: Iterable[SymphonyUnit]) 
     for unit in machine:
         named = [search.at(each) for each, _ in unit.directories]
         # all are asked for before any is compared: over SSH that is one question
-        kinds = [files.kind(each / "nats.config") for each in named]
-        first = next((each for each, kind in zip(named, kinds, strict=True) if kind == "file"), None)
-        if first is not None and files.resolve(first) == files.resolve(directory):
+        found = [each for name in reversed(FILES) for each in named if files.kind(each / name) == "file"]
+        if found and files.resolve(found[0]) == files.resolve(directory):
             yield unit
+
+
+def _unit_of(directory: Path, search: Search, machine: Iterable[SymphonyUnit]) -> SymphonyUnit | None:
+    """Return the unit that starts a node. Others may name its directory too, such as one for backups."""
+    found = list(_units_of(directory, search, machine))
+    chosen = [each for each in found if each.name == "symphony"] or found
+    return chosen[0] if len(chosen) == 1 else None
 
 
 def _variables(process: Path) -> dict[str, str]:
@@ -162,7 +199,7 @@ def processes_of(node: NodeDirectory, reported: Iterable[ServerProcess]) -> list
 
     The only server of a host is the node's where this user cannot see the directory of the process.
     """
-    servers = [each for each in reported if _SERVER.fullmatch(_program(each.words))]
+    servers = list(filter(_is_server, reported))
     own = [
         each
         for each in servers
@@ -170,6 +207,10 @@ def processes_of(node: NodeDirectory, reported: Iterable[ServerProcess]) -> list
     ]
     is_hidden = len(servers) == 1 and not servers[0].directory and not directories_in(servers[0].words[1:], None)
     return own or (servers if is_hidden else [])
+
+
+def _is_server(process: ServerProcess) -> bool:
+    return _SERVER.fullmatch(_program(process.words)) is not None
 
 
 def _program(words: list[str]) -> str:
@@ -190,7 +231,8 @@ def _config_of(process: Path, words: list[str]) -> Path | None:
         working = os.readlink(process / "cwd")  # noqa: PTH115 - a path of that process
     except OSError:
         return None
-    inside = (f"{process}/root/{each.lstrip('/')}" for each in (*directories_in(words[1:], working), working))
+    usual = USUAL_DIRECTORIES if _program(words).rpartition("/")[2] == "symphony" else ()
+    inside = (f"{process}/root/{each.lstrip('/')}" for each in (*directories_in(words[1:], working), working, *usual))
     return next((Path(each, "nats.config") for each in inside if os.path.isfile(f"{each}/nats.config")), None)  # noqa: PTH113 - it raises nothing
 
 

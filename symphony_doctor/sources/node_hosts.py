@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.files.file_system import FileSystem
@@ -16,6 +17,7 @@ from symphony_doctor.sources.files.reader_queue import QueuedFiles, ReaderQueue
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
+from symphony_doctor.sources.node_environment import LocalServers, local_instance, remote_instance
 from symphony_doctor.sources.remote.container_host import ContainerHost, is_container
 from symphony_doctor.sources.remote.host import RemoteHost
 
@@ -86,6 +88,12 @@ class NodeHosts:
             else:
                 self._remote[node.place] = RemoteFiles(session, node.directory, node.place, by_root=by_root)
         return self._remote[node.place]
+
+    def instance(self, node: NodeDirectory, servers: LocalServers) -> Instance | None:
+        """Return the unit and the process of a node. Call it in ``settle`` of the node's files."""
+        return (
+            local_instance(node, servers) if node.host is None else remote_instance(node, self.remote(node, node.host))
+        )
 
     async def server_processes(self, node: NodeDirectory, deadline: Deadline) -> Evidence[bytes]:
         """Return what the host of a node reports of its server processes, also while its files cannot be read."""

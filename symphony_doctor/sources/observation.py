@@ -11,6 +11,7 @@ from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import JetStream, MetaGroup, Store, StreamDirectory
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.load_balancer import LoadBalancer
@@ -52,7 +53,11 @@ class Address(Struct, frozen=True):
 
 
 class NodeFiles(Struct, frozen=True):
-    """A node's directory. ``given_name`` is the NAME of ``--node NAME=DIR``."""
+    """A node's directory. ``given_name`` is the NAME of ``--node NAME=DIR``.
+
+    ``host`` is the name of the machine that the node runs on; empty for a container, and for what may be a copy.
+    ``log_base`` is the directory that a relative ``logfile`` counts from.
+    """
 
     given_name: str | None
     directory: str
@@ -67,6 +72,9 @@ class NodeFiles(Struct, frozen=True):
     cpu_throttling: Evidence[CpuThrottling] = NOT_ASKED
     memory_use: Evidence[MemoryUse] = NOT_ASKED
     pod: Evidence[Pod] = NOT_ASKED
+    instance: Evidence[Instance] = NOT_ASKED
+    host: str = ""
+    log_base: str = ""
 
 
 class ServerAnswers(Struct, frozen=True):

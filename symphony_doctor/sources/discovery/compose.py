@@ -290,6 +290,7 @@ def _of_service(places: _Places, service: compose_file.Service) -> Iterator[Foun
         environment=_environment(places, service),
         project=places.name,
         service=service.name,
+        working_directory=service.directory or "",
     )
     node = _by_mounted_files(service.name, container)
     if node is not None:

@@ -40,6 +40,8 @@ class Container(Struct, frozen=True):
     labelled_in: Path | None = None
     output_of: str = ""
     """the container of a Compose service, whose output is the log"""
+    working_directory: str = ""
+    """as a path inside; empty if it is unknown"""
 
     def outside(self, written: str, directory: Path) -> Path | Missing | None:
         """Find what a path in a node's configuration leads to; relative ones count from the node's ``directory``.

@@ -51,6 +51,7 @@ class _Settings(Struct, rename="pascal"):
     env: tuple[str, ...] | None = None
     hostname: str = ""
     user: str = ""
+    working_dir: str = ""
 
 
 class _HostSettings(Struct, rename="pascal"):
@@ -138,6 +139,7 @@ class _Inspected(Struct, rename="pascal"):
             own_network=self.host_config.network_mode != "host",
             environment=dict(each.partition("=")[::2] for each in self.config.env or ()),
             address=addresses[0] if addresses else "",
+            working_directory=self.config.working_dir,
         )
 
 
@@ -256,6 +258,7 @@ class Docker(Struct, frozen=True):
         found = self._inspected(name) if isinstance(name, str) else ""
         if isinstance(found, str):
             return described
+        described = replace(described, working_directory=found.config.working_dir)
         if found.state.status != "running":
             return replace(described, output_of=found.pod.name)
         real = found.container

@@ -311,4 +311,5 @@ def _container(pod: PodObject, container: ContainerSpec, read: _ReadValues) -> C
         names=frozenset(filter(None, (name, address, *names))),
         mounts=ITS_OWN_PATHS,
         environment=pod.environment_of(container, partial(read, namespace)),
+        working_directory=container.working_dir,
     )

@@ -11,8 +11,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import Search, directories_in
 from symphony_doctor.sources.discovery.systemd import units
 from symphony_doctor.sources.files.reading import list_directory, read_file
-
-USUAL = ("/opt/symphony", "/var/lib/symphony")
+from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES
 
 _PROGRAM = re.compile(r"symphony(?!-doctor)[\w.-]*")
 _INTERPRETERS = re.compile(r"(java|node|python[\d.]*|sh|bash|env)")
@@ -25,7 +24,7 @@ def find_local(root: Path, home: Path | None, working: Path) -> Search:
     search = Search(root)
     _by_units(search)
     _by_processes(search)
-    for path in USUAL:
+    for path in USUAL_DIRECTORIES:
         _usual(search, search.at(path), "common directory")
     if home is not None:
         _usual(search, home / "symphony", "common directory")

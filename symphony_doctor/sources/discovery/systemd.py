@@ -13,6 +13,7 @@ from symphony_doctor.formats.services.interpolation import variables_of
 from symphony_doctor.formats.services.systemd_unit import Unit, parse, program, specified, split
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import Search, directories_in
+from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES
 
 FOLDERS = (
     "/etc/systemd/system",
@@ -41,6 +42,8 @@ class SymphonyUnit(Struct, frozen=True):
     instance: str | None
     directories: tuple[tuple[str, str], ...]
     environment: Mapping[str, str]
+    working_directory: str = ""
+    program: str = ""
 
 
 def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:
@@ -63,8 +66,7 @@ def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:
         if not is_named and not any(map(_SYMPHONY.search, texts)):
             continue  # a machine has hundreds of units, and splitting their commands takes most of the time
         unit = parse(texts)
-        command = [word for value in unit.settings.get("ExecStart", ()) for word in split(value)]
-        if is_named or _SYMPHONY.search(PurePosixPath(program(command)).name):
+        if is_named or _SYMPHONY.search(PurePosixPath(program(_command(unit))).name):
             yield _unit(search, unit, file, name, match["instance"])
 
 
@@ -119,7 +121,14 @@ def _unit(search: Search, unit: Unit, file: Path, name: str, instance: str | Non
     variables = _environment(search, unit, read)
 
     directories = tuple(_directories(unit, working, variables, read))
-    return SymphonyUnit(file, stem, instance, directories, variables)
+    if stem == "symphony":
+        # the program may have its directory built in
+        directories += tuple((each, "a common directory") for each in USUAL_DIRECTORIES)
+    return SymphonyUnit(file, stem, instance, directories, variables, working or "", program(_command(unit)))
+
+
+def _command(unit: Unit) -> list[str]:
+    return [word for value in unit.settings.get("ExecStart", ()) for word in split(value)]
 
 
 def _directories(

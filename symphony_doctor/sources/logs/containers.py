@@ -3,40 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import errno
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
-
-from msgspec import Struct
 
 from symphony_doctor.model.evidence import Evidence, Missing, Reason
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.discovery.program import Answer, ask
 from symphony_doctor.sources.logs.files import Mask, read
+from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.remote.container_host import ContainerHost, container_failure
-from symphony_doctor.sources.remote.files import RemoteLog
-from symphony_doctor.sources.remote.script import LogEnd, Status
 
 _LINES: Final = "--tail=50000"
-
-
-class Outputs(Struct, frozen=True):
-    """Outputs of containers in the place of files."""
-
-    contents: dict[Path, bytes]
-
-    def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
-        """Do nothing: all of them are in memory."""
-
-    def open_log(self, path: Path) -> RemoteLog:
-        """Open one of them."""
-        content = self.contents.get(path)
-        if content is None:
-            raise OSError(errno.ENOENT, "no such output", str(path))
-        return RemoteLog(LogEnd(Status("f"), list(self.contents).index(path) + 1, len(content), 0.0, content))
 
 
 async def collect_output(

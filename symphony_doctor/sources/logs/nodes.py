@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from pathlib import Path
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.logs import files as log_files
+from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import GivenLog, NodeFiles
@@ -41,9 +42,9 @@ async def with_logs(
     since = request.logs_since
     read = [replace(each, log=_recent(log, since)) for each, (log, _) in zip(files, own, strict=True)]
     if request.keep_log is not None:
-        for (_, source), each in zip(own, read, strict=True):
+        for (_, outputs), node, each in zip(own, nodes, read, strict=True):
             for log in each.log.value if isinstance(each.log, Seen) else ():
-                request.keep_log(log, source)
+                request.keep_log(log, outputs if Path(log.path) in outputs.contents else hosts.files(node))
     return read, [replace(each, logs=_recent(each.logs, since)) for each in given]
 
 
@@ -54,18 +55,47 @@ async def _own_log(
     hosts: NodeHosts,
     mask: Callable[[str], str],
     deadline: Deadline,
-) -> tuple[Evidence[tuple[Log, ...]], LogFiles]:
-    """Return the log that a node's nats.config names, else that of its container, and where its text is."""
-    config = files.nats_config
+) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
+    """Return the logs of a node, and the text of those that are no files: the journal, or a container's output."""
+    config, outputs = files.nats_config, Outputs({})
     has_file = isinstance(config, Seen) and config.value.log_file is not None and config.value.log_file.value
     host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
     if isinstance(host, ContainerHost) and not has_file:
-        from symphony_doctor.sources.logs.containers import Outputs, collect_output  # noqa: PLC0415 - rarely needed
+        from symphony_doctor.sources.logs.containers import collect_output  # noqa: PLC0415 - rarely needed
 
         is_first = isinstance(files.pod, Seen) and files.pod.value.last_exit is None and not files.pod.value.restarts
-        outputs = Outputs({})
         return await collect_output(host, mask, deadline, request.environment, outputs, is_first=is_first), outputs
-    return await log_files.collect_own(node.directory, config, mask, deadline, hosts.files(node)), hosts.files(node)
+    base = Path(files.log_base or node.directory)
+    reading = log_files.collect_own(base, config, mask, deadline, hosts.files(node))
+    if not isinstance(files.instance, Seen):
+        return await reading, outputs
+    if not (unit := files.instance.value.unit):
+        return _as_original(await reading), outputs
+    from symphony_doctor.sources.logs.journal import collect_journal  # noqa: PLC0415 - only where there is a unit
+
+    remote = hosts.remote(node, node.host) if node.host is not None else None
+    journal = collect_journal(unit, remote, mask, deadline, request.environment, outputs)
+    file, entries = await asyncio.gather(reading, journal)
+    return _as_original(_joined(file, entries) if has_file else entries), outputs
+
+
+def _joined(file: Evidence[tuple[Log, ...]], journal: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
+    """Return the ``logfile`` and the journal, which has the lines of Symphony itself and those of systemd."""
+    if isinstance(journal, Missing):
+        return file
+    if isinstance(file, Missing):
+        return replace(journal, lacking=file)
+    # the start and the stop of the server are in its own file
+    stopped = all(log.stopped for log in file.value)
+    entries = (log if log.started_at is not None else replace(log, stopped=stopped) for log in journal.value)
+    return Seen((*file.value, *entries), f"{file.where}, {journal.where}")
+
+
+def _as_original(logs: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
+    """Mark logs that were read where their server runs: if they are silent, so is the server."""
+    if isinstance(logs, Missing):
+        return logs
+    return replace(logs, value=tuple(replace(log, is_original=True) for log in logs.value))
 
 
 def without_logs(files: list[NodeFiles], missing: Missing) -> tuple[list[NodeFiles], list[GivenLog]]:

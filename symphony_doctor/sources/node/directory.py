@@ -22,6 +22,7 @@ from symphony_doctor.model.certificate import PortCertificate
 from symphony_doctor.model.configuration import ConfigProblem, NatsConfig, Setting, SymphonyConfig
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Flaw, Located, SeedReference, Token
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import Store, UnusedStore
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import Container
@@ -29,11 +30,12 @@ from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, Unreach
 from symphony_doctor.sources.files.partial_read import PartialRead, settle
 from symphony_doctor.sources.node.accounts import SMALL_LIMIT, ResolverDirectory
 from symphony_doctor.sources.node.certificates import read_certificates, read_route_trust
+from symphony_doctor.sources.node.paths import NodePaths
 from symphony_doctor.sources.node.store import AGAIN, StoreDirectory, unused_stores
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader, token_of
 from symphony_doctor.sources.observation import NodeFiles
-from symphony_doctor.sources.remote.host import RemoteHost
+from symphony_doctor.sources.remote.host import RemoteHost, SshHost
 
 if TYPE_CHECKING:
     from symphony_doctor.formats.nats.config import Map, Problem
@@ -43,11 +45,16 @@ T = TypeVar("T")
 CONFIG_LIMIT = 4 * 1024 * 1024
 """Bytes of a configuration file; the largest with a thousand preloaded accounts is below 1 MB."""
 
+USUAL_DIRECTORIES = ("/opt/symphony", "/var/lib/symphony", "/etc/symphony")
+"""Common directories of a node."""
+
 Fingerprint = Callable[[str], str]
 FindEnvironment = Callable[[], Mapping[str, str]]
 """Returns the environment of the node's own server, as far as it is known; called where nats.config needs it."""
-FindDirectory = Callable[[], Path | None]
-"""Returns the directory that the node's own server works in; called where nats.config has a relative store_dir."""
+FindInstance = Callable[[], Instance | None]
+"""Returns the unit and the process of the node."""
+
+_NO_INSTANCE = Missing.of(Reason.LACKS, detail="unit or process of the node", name="the host")
 
 
 class NodeDirectory(Struct, frozen=True):
@@ -114,7 +121,7 @@ class NodeReader:
         fingerprint: Fingerprint,
         environment: FindEnvironment,
         files: FileSystem,
-        working_directory: FindDirectory = lambda: None,
+        instance: FindInstance = lambda: None,
         *,
         read_data: bool = True,
     ) -> None:
@@ -126,10 +133,12 @@ class NodeReader:
         self.read_config = read_config
         self.fingerprint = fingerprint
         self.find_environment = environment
-        self.find_working_directory = working_directory
+        self.find_instance = instance
         self.container = node.container
         self.files = files
-        self.root = node.directory
+        self._paths: NodePaths
+        self._log_base = ""
+        self._instance: Evidence[Instance] | None = None
         self._nats: Evidence[NatsConfig] | None = None
         self._symphony: Evidence[SymphonyConfig] | None = None
         self._certificates: tuple[PortCertificate, ...] = ()
@@ -168,7 +177,16 @@ class NodeReader:
             else store or over,
             store=self._found_store(over),
             certificates=self._certificates,
+            instance=self._instance or over,
+            host=self._host(),
+            log_base=self._log_base,
         )
+
+    def _host(self) -> str:
+        if isinstance(self.node.host, SshHost):
+            return self.node.host.host
+        is_installed = isinstance(self._instance, Seen) or str(self.directory) in USUAL_DIRECTORIES
+        return os.uname().nodename if is_installed and self.node.host is None and self.container is None else ""
 
     def _late(self) -> Missing:
         why = "the file system does not respond, or the files are very large"
@@ -191,18 +209,19 @@ class NodeReader:
         return False
 
     def _read_nats_config(self) -> None:
-        self.root = self.files.resolve(self.directory)
+        instance = self.find_instance()
+        self._instance = _NO_INSTANCE if instance is None else Seen(instance, self.node.place)
+        self._paths = paths = NodePaths(self.node, self.files, instance, self._storage_location)
         self._nats = found = self._twice(self.node.nats_config, self._nats_config)
         config = found.value if isinstance(found, Seen) else None
+        self._log_base = str(paths.base_of(config.log_file.value)) if config and config.log_file else ""
         resolver = config.resolver.directory if config and config.resolver else None
         configured = config.jetstream.store_dir if config and config.jetstream else None
         # a server without JetStream has no store, also where others left theirs in the temporary directory
         has_store = config is not None and config.jetstream is not None and config.jetstream.enabled
-        accounts = _unresolved(config, "resolver.dir") or self._locate(resolver.value if resolver else None, "accounts")
-        storage = (
-            _unresolved(config, "jetstream.store_dir", "store_dir")
-            or (self._by_process(configured.value if configured else None) if has_store else None)
-            or self._locate(configured.value if configured else None, "storage")
+        accounts = _unresolved(config, "resolver.dir") or paths.accounts(resolver.value if resolver else None)
+        storage = _unresolved(config, "jetstream.store_dir", "store_dir") or paths.storage(
+            configured.value if configured else None, self.find_environment if has_store else None
         )
         self._accounts = (
             accounts if isinstance(accounts, Missing) else ResolverDirectory(accounts, self.read_token, self.files)
@@ -216,11 +235,17 @@ class NodeReader:
     def _read_symphony_config(self) -> None:
         self._symphony = self._twice(self.node.symphony_config, self._symphony_config)
 
+    def _storage_location(self) -> str:
+        """Return the data directory that symphony.config names; nothing if it names none."""
+        found = self.files.read_file(self.node.symphony_config, CONFIG_LIMIT)
+        return symphony_config.storage_location(found.value) if isinstance(found, Seen) else ""
+
     def _read_certificates(self) -> None:
         if isinstance(self._nats, Seen):
             named = self._nats.value.certificate_files
-            self._certificates = read_certificates(named, self.directory, self.files)
-            trust = read_route_trust(named, self.directory, self.files)
+            base = self._paths.base_of(named[0].path) if named else self.directory
+            self._certificates = read_certificates(named, base, self.files)
+            trust = read_route_trust(named, base, self.files)
             self._nats = replace(self._nats, value=replace(self._nats.value, route_trust=trust))
 
     def _twice(self, path: Path, parse: Callable[[Path, Evidence[bytes]], Evidence[T]]) -> Evidence[T]:
@@ -239,7 +264,12 @@ class NodeReader:
 
     def _read_unused_stores(self) -> None:
         used = self._store.path if isinstance(self._store, StoreDirectory) else None
-        self._unused = unused_stores(self.directory, used, self.files)
+        working = self._instance.value.working_directory if isinstance(self._instance, Seen) else ""
+        is_apart = working not in {"", "/"} and self.files.resolve(Path(working)) != self._paths.root
+        # a server that was started by hand works in any directory, such as the one that holds other nodes
+        is_own = is_apart and isinstance(self._instance, Seen) and self._instance.value.unit
+        folders = (self.directory, *((Path(working),) if is_own else ()))
+        self._unused = tuple(each for folder in folders for each in unused_stores(folder, used, self.files))
 
     def _found_store(self, over: Missing) -> Evidence[Store]:
         if not isinstance(self._store, StoreDirectory):
@@ -255,51 +285,6 @@ class NodeReader:
             path = str(self._store.path)
             return Seen(Store(path, (), None, unused=self._unused), path) if found.is_absence else found
         return replace(found, value=replace(found.value, unused=self._unused))
-
-    def _by_process(self, configured: str | None) -> Path | None:
-        """Return where a running server has its store, where nats.config alone does not tell."""
-        if configured is not None and PurePath(configured).is_absolute():
-            # with a server here, this is no copy of a directory from elsewhere
-            path = Path(configured)
-            is_doubtful = self._is_directory(path) and not self._is_own(path)
-            return path if is_doubtful and self.find_working_directory() is not None else None
-        working = self.find_working_directory()
-        if working is None:
-            return None
-        if configured is not None:
-            return None if self.files.resolve(working) == self.root else working / configured
-        temporary = Path(self.find_environment().get("TMPDIR") or "/tmp")  # noqa: S108 - the server's default
-        return next((each for each in (temporary / "nats", temporary) if self._is_directory(each / "jetstream")), None)
-
-    def _locate(self, configured: str | None, usual: str) -> Path | Missing:
-        """Find a directory that nats.config names.
-
-        Relative paths count from the node's directory. An absolute one that is not here, as in a copied
-        directory, is looked for inside by its last components; then the usual name. In a container its mounts tell.
-        """
-        if self.container is not None:
-            mounted = self.container.outside(configured or usual, self.directory)
-            if mounted is not None:
-                return mounted
-        if configured:
-            path = PurePath(configured)
-            if not path.is_absolute():
-                return self.directory / path
-            if self._is_directory(Path(path)) and self._is_own(Path(path)):
-                return Path(path)
-            inside = self._inside(path)
-            if inside is not None and self._is_directory(inside):
-                return inside
-            if self._is_directory(Path(path)):
-                return Path(path)
-        return self.directory / usual
-
-    def _is_directory(self, path: Path) -> bool:
-        return self.files.kind(path) == "directory"
-
-    def _is_own(self, path: Path) -> bool:
-        """Tell whether an absolute path is inside this very directory, not in the origin of a copy."""
-        return self.files.resolve(path).is_relative_to(self.root) or not self._is_directory(self.directory / path.name)
 
     def _symphony_config(self, path: Path, found: Evidence[bytes]) -> Evidence[SymphonyConfig]:
         if isinstance(found, Missing):
@@ -377,13 +362,13 @@ class NodeReader:
         is_copy = self.node.host is None and self.container is None and is_of_another_machine(tree, self.files)
 
         def locate(written: str) -> Path | None:
-            if self.container is not None:
+            path, base = Path(written), self._paths.base_of(written)
+            if self.container is not None and base == self.directory:
                 outside = self.container.outside(written, self.directory)
                 return outside if isinstance(outside, Path) else None
-            path = Path(written)
             if not path.is_absolute() or self.files.exists(path):
-                return self.directory / path
-            return self._inside(path) if is_copy else path
+                return base / path
+            return self._paths.inside(path) if is_copy else path
 
         yield from file_problems(tree, locate, self.files, with_keys=self.node.host is None)
 
@@ -402,7 +387,7 @@ class NodeReader:
         return self.read_token(found)
 
     def _operator_text(self, written: str) -> bytes | None:
-        for path in (self.directory / written, self.directory / PurePath(written).name):
+        for path in (self._paths.base_of(written) / written, self.directory / PurePath(written).name):
             found = self.files.read_file(path, SMALL_LIMIT)
             if isinstance(found, Seen):
                 return found.value
@@ -421,19 +406,11 @@ class NodeReader:
         return harmless.shown(rule, inside, self.fingerprint, names=path)
 
     def _relative(self, text: str) -> str:
-        for base in {str(self.directory), str(self.root)}:
+        for base in {str(self.directory), str(self._paths.root)}:
             if text.startswith(base + os.sep):
                 return text[len(base) + 1 :]
-        inside = self._inside(PurePath(text)) if text.startswith(os.sep) else None
+        inside = self._paths.inside(PurePath(text)) if text.startswith(os.sep) else None
         return text if inside is None else str(inside.relative_to(self.directory))
-
-    def _inside(self, path: PurePath) -> Path | None:
-        """Find what an absolute path of another machine leads to in this copy: its last components."""
-        for count in range(min(len(path.parts) - 1, 8), 0, -1):
-            candidate = self.directory.joinpath(*path.parts[-count:])
-            if self.files.exists(candidate):
-                return candidate
-        return None
 
 
 def _unresolved(config: NatsConfig | None, *keys: str) -> Missing | None:

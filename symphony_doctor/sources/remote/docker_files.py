@@ -100,6 +100,8 @@ class _Archives:
                     left -= len(facts.logs[path].content)
             elif ask.verb == "D":
                 facts.disks[ask.path] = None
+            elif ask.verb == "V":
+                facts.processes = ()
             elif ask.verb == "O":
                 facts.entries[ask.path] = None
             elif ask.path:

@@ -30,6 +30,7 @@ from symphony_doctor.sources.remote.script import (
     HostFacts,
     LogEnd,
     Query,
+    ServerProcess,
     Status,
     add_answers,
     request,
@@ -237,6 +238,18 @@ class RemoteFiles:
         if found.size and not found.content:
             raise OSError(errno.EFBIG, "too large", str(path))
         return RemoteLog(found)
+
+    def processes(self) -> tuple[ServerProcess, ...]:
+        """Return the processes of the host that may be servers."""
+        if self.facts.processes is None:
+            self._want(Query("V"))
+        return self.facts.processes or ()
+
+    def journal(self, unit: str) -> bytes:
+        """Return the newest entries of a unit in the journal of the host."""
+        if unit not in self.facts.journals:
+            self._want(Query("J", unit))
+        return self.facts.journals.get(unit, b"")
 
     async def listening_ports(self, deadline: Deadline) -> frozenset[int]:
         """Return the ports on which something listens there. Raises ``UnreachedError``, ``TimeoutError``."""

@@ -13,6 +13,8 @@ with a dot, and is answered in the same order:
     N           the ports on which something listens, in hexadecimal digits
     G bytes     of the logs that follow no more than so many bytes, the newest first
     g path      what is there, its inode, size and time, and the end of its content
+    V           the processes of servers at once, in the same form, without threads and limits
+    J unit      the newest entries of the unit in the journal, a line of JSON each
     W           nothing; the processes of servers follow later
 
 These are written to the error output, between two marks, while other questions are answered: a disk that hangs holds up
@@ -29,10 +31,12 @@ import re
 import stat
 import tarfile
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from msgspec import Struct, field
 
+from symphony_doctor.formats.logs import journal
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
 from symphony_doctor.sources.files.links import Entry
@@ -106,6 +110,9 @@ answer() {
   N) echo $(sed -n "$listens" /proc/net/tcp /proc/net/tcp6 2>/dev/null) >&3;;
   G) left=$2;;
   g) what "$2"; log "$2" >&3;;
+  V) listed 2>/dev/null >&3; echo >&3; echo . >&3;;
+  J) t=; command -v timeout >/dev/null 2>&1 && t='timeout 3'
+    { $t journalctl --unit="$2" JOURNAL 2>/dev/null | head -c JOURNAL_BYTES | grep '^{'; echo .; } >&3;;
   W) { o=$(servers 2>/dev/null); printf 'MARK%s\nMARK' "$o" >&2; } >/dev/null 3>&- &;;
   esac
 }
@@ -137,11 +144,21 @@ limits() {
 x=$(printf '\002')
 word="/$x\([^$x]*\/\)\{0,1\}"; end="[^$x/]*$x/{g;p;d;}"
 runs="h;s/symphony-doctor$x/-$x/g;${word}symphony$end;${word}nats-server$end"
-servers() {
+running() {
   set +f
-  found=$(for p in $(grep -ls -e symphony -e nats-server /proc/[0-9]*/cmdline | sed 's/[^0-9]//g'); do
+  for p in $(grep -ls -e symphony -e nats-server /proc/[0-9]*/cmdline | sed 's/[^0-9]//g'); do
     printf '%s %s%s%s\n' "$p" "$x" "$(tr '\000\n' '\002 ' </proc/"$p"/cmdline)" "$x"
-  done | sed -n "$runs" | head -n 50)
+  done | sed -n "$runs" | head -n 50
+}
+working() { d=$(ls -ld /proc/"$1"/cwd); case $d in *' -> '*) d=${d#*' -> '};; *) d=;; esac; }
+listed() {
+  running | while IFS= read -r words; do
+    working "${words%% *}"; printf '%s 0 0\n\n%s\n%.1000s\n' "${words%% *}" "$d" "${words#* "$x"}"
+  done
+}
+servers() {
+  found=$(running)
+  set +f
   [ -n "$found" ] || return 0
   all=$(printf '%s\n' "$found" | sed 's/ .*//')
   w=$(waiting "$all")
@@ -151,7 +168,7 @@ servers() {
   for words in $found; do
     set +f; p=${words%% *}; set -- /proc/"$p"/task/*
     i=0; [ -z "$w" ] || i=$(printf '%s\n' "$w" | grep -c "^/proc/$p/")
-    d=$(ls -ld /proc/"$p"/cwd); case $d in *' -> '*) d=${d#*' -> '};; *) d=;; esac
+    working "$p"
     g=; while IFS= read -r a; do g=$g$a$n; done </proc/"$p"/cgroup
     [ "$g" = "$last" ] || { last=$g; limits=$(limits "$p"); }
     printf '%s %s %s\n%s\n%s\n%.1000s\n' "$p" "$#" "$i" "$limits" "$d" "${words#* "$x"}"
@@ -236,6 +253,8 @@ class HostFacts(Struct):
     sizes: dict[str, int | None] = field(default_factory=dict)
     disks: dict[str, Disk | None] = field(default_factory=dict)
     ports: frozenset[int] | None = None
+    processes: tuple[ServerProcess, ...] | None = None
+    journals: dict[str, bytes] = field(default_factory=dict)
     read: set[str] = field(default_factory=set)
     contents: dict[str, bytes] = field(default_factory=dict)
     written: dict[str, float] = field(default_factory=dict)
@@ -248,7 +267,8 @@ class AnswerError(ValueError):
 
 def script(mark: str) -> bytes:
     """Return the script, which writes a mark behind each answer."""
-    return _SCRIPT.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
+    text = _SCRIPT.replace("JOURNAL_BYTES", str(journal.MOST_BYTES)).replace("JOURNAL", " ".join(journal.OPTIONS))
+    return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
 
 
 def request(asks: tuple[Query, ...]) -> bytes:
@@ -265,7 +285,7 @@ def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes) -> None:
     _unpack(facts, {ask.path for ask in asks if ask.verb == "R"}, data[reader.tell() :])
 
 
-def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:
+def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # noqa: C901 - one case for each verb
     if ask.verb in {"P", "R", "L"}:
         facts.status[ask.path] = _status(_line(reader))
     match ask.verb:
@@ -284,6 +304,10 @@ def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:
             facts.disks[ask.path] = _disk(_line(reader), ask.path)
         case "N":
             facts.ports = frozenset(int(each, 16) for each in re.findall(r"\b[0-9A-F]{4}\b", _line(reader)))
+        case "V":
+            facts.processes = server_processes(_block(reader))
+        case "J":
+            facts.journals[ask.path] = _block(reader)
         case "G":
             facts.logs.update((path, _log(reader)) for path in ask.paths)
 
@@ -305,6 +329,11 @@ def _line(reader: io.BytesIO) -> str:
     if not line.endswith(b"\n"):
         raise AnswerError("expected one more line")
     return os.fsdecode(line[:-1])
+
+
+def _block(reader: io.BytesIO) -> bytes:
+    """Read the lines up to one that has only a dot."""
+    return b"".join(os.fsencode(line) + b"\n" for line in iter(partial(_line, reader), "."))
 
 
 def _status(text: str) -> Status:

@@ -1,0 +1,59 @@
+"""Entries of the systemd journal: how they are requested from ``journalctl``, and their conversion to lines."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Annotated, Final
+
+import msgspec
+
+from symphony_doctor.formats.position import NOT_JSON
+
+DAYS: Final = 30
+MOST_ENTRIES: Final = 10_000
+MOST_BYTES: Final = 8 * 1024 * 1024
+
+OPTIONS: Final = (
+    # the newest come first: whichever limit ends the output, only old entries are missing
+    "--reverse",
+    f"--since=-{DAYS}d",
+    f"--lines={MOST_ENTRIES}",
+    "--output=json",
+    "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_HOSTNAME,_PID",
+    "--no-pager",
+    "--quiet",
+)
+
+_LATEST: Final = 2**55
+"""Microseconds, in the year 3111."""
+
+
+class _Entry(msgspec.Struct, gc=False):
+    """MESSAGE is a list if it is not UTF-8, and null if it is longer than 4 KiB (systemd, Journal JSON Format)."""
+
+    at: Annotated[int, msgspec.Meta(ge=0, le=_LATEST)] = msgspec.field(name="__REALTIME_TIMESTAMP")
+    message: str | list[Annotated[int, msgspec.Meta(ge=0, le=255)]] | None = msgspec.field(name="MESSAGE")
+    host: str = msgspec.field(default="localhost", name="_HOSTNAME")
+    program: str = msgspec.field(default="unknown", name="SYSLOG_IDENTIFIER")
+    process: str = msgspec.field(default="", name="_PID")
+
+
+def journal_lines(output: bytes) -> bytes:
+    """Return the entries as ``journalctl --output=short-iso`` prints them, the oldest first. Skip what is not one."""
+    decoder = msgspec.json.Decoder(_Entry, strict=False)
+    entries = []
+    for line in output.splitlines():
+        try:
+            entries.append(decoder.decode(line))
+        except NOT_JSON:
+            continue
+    if entries and entries[0].at > entries[-1].at:
+        entries.reverse()
+    return "".join(map(_lines, entries)).encode("utf-8", "replace")
+
+
+def _lines(entry: _Entry) -> str:
+    text = bytes(entry.message).decode("utf-8", "replace") if isinstance(entry.message, list) else entry.message or ""
+    at = datetime.fromtimestamp(entry.at / 1e6, UTC).isoformat(timespec="milliseconds")
+    begin = f"{at} {entry.host} {entry.program}{f'[{entry.process}]' if entry.process else ''}: "
+    return "".join(f"{begin}{line}\n" for line in text.split("\n") if line)

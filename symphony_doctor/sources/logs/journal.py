@@ -1,0 +1,90 @@
+"""The journal of a node's systemd unit, on this machine or on another host."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import signal
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+
+from symphony_doctor.formats.logs import journal
+from symphony_doctor.model.evidence import Evidence, Missing, Reason
+from symphony_doctor.model.log import Log
+from symphony_doctor.sources.child_environment import child_environment
+from symphony_doctor.sources.child_start import complete_start
+from symphony_doctor.sources.deadline import Deadline, run_in_thread
+from symphony_doctor.sources.files.file_system import UnreachedError
+from symphony_doctor.sources.logs.files import Mask, read
+from symphony_doctor.sources.logs.outputs import Outputs
+from symphony_doctor.sources.remote.files import RemoteFiles
+
+_SHARE = 0.6
+"""Of the time, after which the entries that have arrived are used."""
+
+
+async def collect_journal(
+    unit: str,
+    remote: RemoteFiles | None,
+    mask: Mask,
+    deadline: Deadline,
+    environment: Mapping[str, str],
+    outputs: Outputs,
+) -> Evidence[tuple[Log, ...]]:
+    """Read the newest entries of a unit, on a ``remote`` host or on this machine. The text is added to ``outputs``."""
+    name = Path(f"journalctl -u {unit}")
+
+    def digest(output: bytes) -> Evidence[tuple[Log, ...]]:
+        outputs.contents[name] = journal.journal_lines(output)
+        if not outputs.contents[name]:
+            why = f"{name} shows no entry of the last {journal.DAYS} days to this user"
+            return Missing.of(Reason.NO_LOG, str(name), why)
+        return read((name,), mask, deadline, mixed=False, utc=True, files=outputs)
+
+    try:
+        if remote is None:
+            output = await _local(unit, environment, deadline.remaining * _SHARE)
+        else:
+            output = await remote.settle(partial(remote.journal, unit), deadline)
+        return await run_in_thread(partial(digest, output), deadline)
+    except UnreachedError as error:
+        return error.missing
+    except TimeoutError:
+        return Missing.of(Reason.READ_TIMED_OUT, str(name))
+
+
+async def _local(unit: str, environment: Mapping[str, str], seconds: float) -> bytes:
+    """Return what journalctl prints within some seconds. Raises ``TimeoutError`` if it has printed nothing by then."""
+    program = shutil.which("journalctl", path=environment.get("PATH"))
+    started: list[asyncio.subprocess.Process] = []
+    output = bytearray()
+    if program is None:
+        return b""
+    try:
+        starting = asyncio.create_subprocess_exec(
+            *(program, f"--unit={unit}", *journal.OPTIONS),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.DEVNULL,
+            env=child_environment(environment),
+            start_new_session=True,
+        )
+        await complete_start(starting, started.append)
+        pipe = started[0].stdout
+        async with asyncio.timeout(seconds):
+            while pipe is not None and (block := await pipe.read(journal.MOST_BYTES - len(output))):
+                output += block
+    except TimeoutError:
+        if not output:
+            raise
+    except OSError:
+        return b""
+    finally:
+        for each in started:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(each.pid, signal.SIGKILL)
+            await each.communicate()
+    return bytes(output)
