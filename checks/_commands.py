@@ -256,6 +256,10 @@ def add_missing_replicas(stream: Stream, account: str) -> Remedy:
     )
 
 
+CHECK_CONFIGURATION = Command(("symphony-doctor", "run", "--offline", "--select", "CF001"))
+"""Parses the configuration files as the server does. Symphony has no such command."""
+
+
 def push_commands(file: str) -> tuple[Command, ...]:
     """Return the commands that push the JWT in a file to every resolver: with a line end first, then without."""
     push = ("nats", "req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin")
@@ -304,7 +308,7 @@ def rescue(quorum: int, lost: Iterable[MetaPeer]) -> Remedy:
     disks = "its disk" if len(peers) == 1 else "their disks"
     return Remedy(
         f"Last resort, if {names} and {disks} are permanently lost: Force a quorum among the remaining nodes and "
-        "remove the lost peers, with system-account credentials. This needs nats-server 2.15 or later. Add new nodes "
+        "remove the lost peers, with system-account credentials. This needs NATS 2.15 or later. Add new nodes "
         "before you restart any node",
         (
             # until then it refuses the rescue: it takes the former leader for the present one

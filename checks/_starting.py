@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     pod_of,
 )
 
-from ._commands import COMPOSE, START, SYSTEMD, open_file, read_log, restart
+from ._commands import CHECK_CONFIGURATION, COMPOSE, START, SYSTEMD, open_file, read_log, restart
 from ._procedures import copy_meta_state
 from ._wording import listing, verb
 
@@ -179,7 +179,7 @@ def preparation(node: Node, fatal: FatalLine) -> _Step:
         case FatalReason.CONFIGURATION:
             return (
                 f"Correct the reported error in {_CONFIGURATION} on {name}",
-                (open_file(_CONFIGURATION), Command(("nats-server", "-t", "-c", _CONFIGURATION))),
+                (open_file(_CONFIGURATION), CHECK_CONFIGURATION),
             )
         case _:
             return _store_preparation(node, fatal)

@@ -53,6 +53,7 @@ _ACCOUNT = re.compile(r"A[A-Z2-7]{55}")
         Because("CF006", Same.NODES),
         Because("CF004", Same.NODES),
     ),
+    compares=True,
 )
 def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has orphaned JetStream data of an unknown account.

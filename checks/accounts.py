@@ -68,7 +68,7 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
     ('jetstream not enabled for account', err_code 10039).
 
     How it is seen: the file names in each node's resolver directory. Without files, the list that each resolver reports
-    (CLAIMS.LIST). All accounts in symphony.config must be included.
+    (CLAIMS.LIST). All accounts in symphony.config must be included, and all that own a stream.
 
     What else it could be: an account that was created less than the resolver's interval ago, 2 minutes by default. The
     finding mentions this until spreading_seconds after the JWT was issued; use --wait 2m to check again. Servers delete
@@ -83,7 +83,10 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
     """
     values, gaps = known(cluster, lambda node: node.accounts)
     yield from gaps
-    every = sorted(frozenset[str]().union(*(seen.value for seen in values.values())))
+    unread = [node.name for node in cluster.nodes if isinstance(node.accounts, Missing) and node.is_up]
+    # another node may have the JWT of an account with streams; where all nodes were read, AC005 reports it
+    owners = {stream.account for stream in cluster.streams if stream.assigned or stream.by_leader} if unread else ()
+    every = sorted(frozenset(owners).union(*(seen.value for seen in values.values())))
     held = {node: seen.value for node, seen in values.items()}
     where = {node: seen.where for node, seen in values.items()}
     for node in cluster.nodes:
@@ -115,7 +118,10 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
         lacking = tuple(sorted(node for node, accounts in held.items() if account not in accounts))
         if not lacking:
             continue
-        holder, file = valid.get(account, (None, paths.get(account, f"accounts/{account}.jwt")))
+        holder, file = valid.get(account, (None, paths.get(account, "")))
+        push = push_account(file if "/" in file else f"accounts/{account}.jwt", account, holder)
+        if holder is None and where[lacking[0]].startswith("/"):
+            push = _push_from((sorted(held.keys() - lacking) or unread)[0], where[lacking[0]], account)
         yield Finding(
             title=f"The JWT of account {account_words(cluster, account)} is missing on {listing(lacking)}",
             detail=(
@@ -132,8 +138,14 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
                 EvidenceEntry(node, where[node], f"{account}.jwt", "present" if account in held[node] else "missing")
                 for node in sorted(held)
             ),
-            remedies=(push_account(file if "/" in file else f"accounts/{account}.jwt", account, holder),),
+            remedies=(push,),
         )
+
+
+def _push_from(node: str, directory: str, account: str) -> Remedy:
+    """Push the JWT of a node whose files were not read: it has the same directory as a node that was."""
+    push = push_account(f"{directory}/{account}.jwt", account, node)
+    return replace(push, title=push.title.replace("JWT to", f"JWT on {node} to"))
 
 
 def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: Mapping[str, str]) -> Iterator[Finding]:
@@ -202,6 +214,7 @@ def _refused_everywhere(cluster: Cluster) -> frozenset[str]:
     severity=Severity.WARNING,
     needs=(Kind.ACCOUNT_FILES, Kind.OPERATOR),
     explained_by=DIVIDED,
+    compares=True,
 )
 def account_jwt_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The nodes hold different JWTs of one account.

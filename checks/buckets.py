@@ -44,6 +44,7 @@ from ._wording import AT_RISK, account_words
         *(Because(code, Same.ACCOUNT) for code in ("AC008", "AC005", "AC001", "AC003")),
         Because("AC009", Same.CLUSTER),
     ),
+    compares=True,
 )
 def system_bucket_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """One of the seven system buckets of Symphony does not exist.

@@ -75,8 +75,7 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: --node names the wrong directory, or the doctor runs as a user without permission to read the
     file.
 
-    By hand: correct the reported line. `nats-server -t -c nats.config` only parses a file: it accepts some with which
-    the server does not start. The log of the last start names the reason.
+    By hand: correct the reported line. The log of the last start names the reason, too.
 
     Verify: run symphony-doctor again on the same directory.
     """
@@ -153,11 +152,7 @@ def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool 
             *correct,
             Remedy(
                 f"Check {name} on {node.name}, and correct its contents or permissions",
-                on_each(
-                    (node.name,),
-                    Command(("ls", "-l", path)),
-                    *((Command(("nats-server", "-t", "-c", path)),) if name == "nats.config" else ()),
-                ),
+                on_each((node.name,), Command(("ls", "-l", path))),
             ),
         ),
     )
@@ -347,9 +342,9 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: an administrator is editing the file, and will restart the node soon.
 
-    By hand: run `nats-server -t -c nats.config`, which prints the digest of the file. Then restart the node.
+    By hand: check the file with `symphony-doctor run --offline --select CF001`. Then restart the node.
 
-    Verify: `nats server request variables --name NODE` shows that digest.
+    Verify: `symphony-doctor run` shows no CF011.
     """
     for node in cluster.nodes:
         if node.is_down:

@@ -170,6 +170,7 @@ def _follows_leader(node: Node | None) -> bool:
     # nodes of another identity do not vote, and its remedy copies the storage too
     explained_by=DIVIDED,
     protects_data=True,
+    compares=True,
 )
 def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Nodes with empty stores would outvote the only nodes with data.
@@ -494,6 +495,7 @@ def _is_single(cluster: Cluster, key: StreamKey) -> bool:
     severity=Severity.CRITICAL,
     needs=(Kind.STORE, Kind.STREAM_DIRECTORIES),
     protects_data=True,
+    compares=True,
 )
 def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[Finding | Gap]:
     """The stores are from different times: the newest data would be rolled back.

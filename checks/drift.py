@@ -40,6 +40,7 @@ from ._wording import IDENTITY, Settings, comparable_secrets, listing
         Because("CF006", Same.NODES),
         Because("CF014", Same.NODES),
     ),
+    compares=True,
 )
 def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A key of symphony.config differs between nodes; only network.uiport may differ.
@@ -124,6 +125,7 @@ _DEFAULTS = {
         Because("CF014", Same.NODES),
         Because("CF010", Same.NODES | Same.SUBJECT),
     ),
+    compares=True,
 )
 def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     """nats.config differs between nodes in more than addresses, paths and the cluster block.

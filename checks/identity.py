@@ -6,14 +6,17 @@ from symphony_doctor.api import (
     Because,
     Cluster,
     Command,
+    Evidence,
     EvidenceEntry,
     Finding,
     Gap,
     Iterator,
     Kind,
+    Missing,
     Node,
     OperatorIdentity,
     Prediction,
+    Reason,
     Remedy,
     Same,
     Seen,
@@ -40,6 +43,7 @@ _UNSAVED = Because("DL001", Same.CLUSTER)
     severity=Severity.CRITICAL,
     needs=(Kind.OPERATOR,),
     explained_by=(_UNSAVED, _WIZARD),
+    compares=True,
 )
 def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The nodes have different operators: split brain.
@@ -85,6 +89,7 @@ def _operator_words(operator: OperatorIdentity) -> list[str]:
     severity=Severity.CRITICAL,
     needs=(Kind.SYSTEM_ACCOUNT,),
     explained_by=(_UNSAVED, _WIZARD, Because("ID001", Same.NODES)),
+    compares=True,
 )
 def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The nodes have different system accounts: JetStream cannot form one meta group.
@@ -127,6 +132,7 @@ def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     severity=Severity.CRITICAL,
     needs=(Kind.OPERATOR, Kind.SYSTEM_ACCOUNT),
     explained_by=(_UNSAVED,),
+    compares=True,
 )
 def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The setup wizard ran separately on a node: its identity differs from the other nodes.
@@ -180,6 +186,66 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         remedies=(share_identity(cluster, kept, odd), *_join(cluster, model)),
     )
+
+
+@check(
+    "ID007",
+    name="identity-rejected",
+    severity=Severity.CRITICAL,
+    needs=(Kind.SERVER,),
+    explained_by=(
+        _UNSAVED,
+        *(Because(code, Same.CLUSTER) for code in ("ID004", "ID001", "ID002", "ID003", "ID005", "ID006", "CF008")),
+        *(Because(code, Same.NODES) for code in ("AC001", "AC002", "AC003", "AC009", "CF004", "CF006")),
+    ),
+    compares=True,
+)
+def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node rejects a user that other nodes accept.
+
+    What it means: the nodes have different operators or accounts, so they cannot authenticate each other's users
+    (specification, Troubleshooting: Split brain). The usual cause is a setup wizard that ran on each node.
+
+    How it is seen: the doctor makes a user from a seed in symphony.config, and logs in to every node.
+
+    What else it could be: the account has a new signing key, and its JWT has not reached that node yet.
+
+    By hand: compare the operator and the accounts in nats.config of all nodes. Do not replace an identity before you
+    know which node has the data.
+
+    Verify: `symphony-doctor run` shows no ID007.
+    """
+    results = {node.name: _login(node) for node in cluster.nodes}
+    rejected = {
+        name: each
+        for name, each in results.items()
+        if isinstance(each, Missing) and each.reason is Reason.IDENTITY_REFUSED
+    }
+    accepted = [name for name, each in results.items() if isinstance(each, Seen)]
+    lacking = (name for name in results if not (accepted and name in rejected))
+    yield from (Gap(name, each) for name in lacking if isinstance(each := results[name], Missing))
+    if not rejected or not accepted:
+        return
+    yield Finding(
+        title=f"{listing(rejected)} {verb(len(rejected), 'rejects', 'reject')} the identity of {listing(accepted)}",
+        detail="The nodes cannot authenticate each other's users (split brain).",
+        subject=Subject("cluster", "login"),
+        nodes=tuple(rejected),
+        evidence=tuple(EvidenceEntry(name, each.where, "a login", each.why) for name, each in rejected.items()),
+        remedies=(
+            Remedy(
+                "Compare the identities and the data of all nodes. The identity to keep depends on the data",
+                (Command(("symphony-doctor", "run", "--ssh")),),
+            ),
+        ),
+    )
+
+
+def _login(node: Node) -> Evidence[object]:
+    """Return the response to a user of the doctor. The monitoring port responds whatever the identity."""
+    if isinstance(node.ping, Seen) or node.ping.reason is Reason.IDENTITY_REFUSED:
+        return node.ping
+    return node.server
 
 
 def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:

@@ -55,7 +55,7 @@ def jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     By hand: copy the JWT again from a node with a correct configuration.
 
-    Verify: `nats-server -t -c nats.config`, and `symphony-doctor run`.
+    Verify: `symphony-doctor run` shows no ID005.
     """
     configs, gaps = known(cluster, lambda node: node.nats_config)
     yield from gaps

@@ -185,7 +185,7 @@ def _store_not_mounted(node: str, path: str) -> Finding:
     )
 
 
-@check("K8003", name="pods-on-one-machine", severity=Severity.WARNING, needs=(Kind.POD,))
+@check("K8003", name="pods-on-one-machine", severity=Severity.WARNING, needs=(Kind.POD,), compares=True)
 def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
     """So many pods are on one machine or in one zone that its loss stops the cluster.
 

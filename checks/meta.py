@@ -13,6 +13,8 @@ from symphony_doctor.api import (
     JetStream,
     Kind,
     MetaView,
+    Missing,
+    Reason,
     Remedy,
     Replica,
     Same,
@@ -36,6 +38,13 @@ _PACKETS = (1472, 1172)
 """Bytes in a ping that fills an Ethernet frame of 1,500 bytes, and in one that passes through any usual tunnel."""
 
 _META_LEADER = Subject("cluster", "meta leader")
+_NO_LEADER = (
+    "The meta group has no leader",
+    "Streams cannot be created or changed until a majority of the peers is up and connected.",
+)
+_CHECK_SERVERS = Remedy(
+    "Check which servers are up and connected, with system-account credentials", (LIST_SERVERS, REPORT_JETSTREAM)
+)
 
 
 @check(
@@ -61,7 +70,8 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
     What it means: streams cannot be created, changed or moved: 'JetStream system temporarily unavailable'. If servers
     follow different leaders, the cluster is split.
 
-    How it is seen: each server reports the leader in JSZ (meta_cluster).
+    How it is seen: each server reports the leader in JSZ (meta_cluster). Without the system account, a request for the
+    streams of an account fails with that message.
 
     What else it could be: an election, which takes up to 10 s, or a cluster that is starting, which can take minutes.
     Use --wait to check again later. The first start of a cluster needs all configured nodes. The check ignores a server
@@ -77,6 +87,8 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
     """
     values, gaps = known(cluster, lambda node: node.jetstream)
     yield from gaps
+    if not values:
+        yield from _by_listings(cluster)
     leaders = {node: seen.value.meta.leader for node, seen in values.items() if seen.value.meta is not None}
     named = {leader for leader in leaders.values() if leader}
     if len(named) == 1:
@@ -97,8 +109,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         yield _never_formed(cluster, evidence)
         return
     if not named:
-        title = "The meta group has no leader"
-        detail = "Streams cannot be created or changed until a majority of the peers is up and connected."
+        title, detail = _NO_LEADER
     elif len(named) == 1:
         title = f"{listing(without)} {verb(len(without), 'sees', 'see')} no meta leader"
         detail = f"The other servers follow {min(named)}. {listing(without)} cannot reach the meta group."
@@ -113,13 +124,25 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         evidence=evidence,
         remedies=(
             *(_try_packets(cluster, without[0]) if len(named) == 1 else ()),
-            Remedy(
-                "Check which servers are up and connected, with system-account credentials",
-                (LIST_SERVERS, REPORT_JETSTREAM),
-            ),
+            _CHECK_SERVERS,
             *(() if named else (rescue(len(leaders) // 2 + 1, lost_peers(cluster)),)),
         ),
     )
+
+
+def _by_listings(cluster: Cluster) -> Iterator[Finding]:
+    """Report that servers refuse to list an account's streams: only the meta leader does that."""
+    results = [each.streams for each in cluster.listings]
+    refused = [each for each in results if isinstance(each, Missing) and each.reason is Reason.NO_META_LEADER]
+    if refused and len(refused) == len(results):
+        yield Finding(
+            title=_NO_LEADER[0],
+            detail=_NO_LEADER[1],
+            subject=_META_LEADER,
+            nodes=tuple(node.name for node in cluster.nodes if node.is_up),
+            evidence=(EvidenceEntry(refused[0].where, "STREAM.LIST", "the streams of the account", refused[0].why),),
+            remedies=(_CHECK_SERVERS,),
+        )
 
 
 def _try_packets(cluster: Cluster, name: str) -> Iterator[Remedy]:

@@ -27,6 +27,7 @@ from ._wording import IDENTITY, listing
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG,),
     explained_by=IDENTITY,
+    compares=True,
 )
 def placement_tags(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The server tags of the nodes do not allow enough replicas.

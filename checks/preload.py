@@ -35,6 +35,7 @@ from ._wording import DIVIDED, differing, listing, model_of, short_key, side_by_
         Because("ID005", Same.NODES),
         Because("CF014", Same.NODES),
     ),
+    compares=True,
 )
 def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """resolver_preload differs between nodes.

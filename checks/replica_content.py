@@ -37,6 +37,7 @@ _MOST_EVIDENCE = 50
     severity=Severity.ERROR,
     needs=(Kind.JETSTREAM, Kind.HEALTH),
     explained_by=(*DIVIDED, *(Because(code, Same.CLUSTER) for code in ("DL002", "DL005", "JS006"))),
+    compares=True,
 )
 def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A replica of a stream has different messages than its leader, and does not synchronise.

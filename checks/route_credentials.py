@@ -38,6 +38,7 @@ _SECRETS = frozenset({"user", "username", "password", "pass", "token"})
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG,),
     explained_by=(Because("ID004", Same.NODES), Because("CF001", Same.NODES)),
+    compares=True,
 )
 def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The user or password for routes differs between nodes, so they refuse each other.

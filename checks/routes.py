@@ -53,6 +53,7 @@ _UNDECIDED = frozenset({State.INTERRUPTED, State.CONTRADICTORY})
     severity=Severity.ERROR,
     needs=(Kind.CLUSTER_NAME,),
     explained_by=(Because("CF006", Same.NODES),),
+    compares=True,
 )
 def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """cluster.name differs between nodes, or is missing on one: their routes are refused.

@@ -6,11 +6,15 @@ from symphony_doctor.api import (
     Because,
     Cluster,
     Command,
+    Evidence,
     EvidenceEntry,
     Finding,
     Gap,
     Iterator,
     Kind,
+    Missing,
+    Node,
+    Ping,
     Remedy,
     Risk,
     Same,
@@ -171,6 +175,7 @@ def changes_not_applied(cluster: Cluster) -> Iterator[Finding | Gap]:
     severity=Severity.WARNING,
     needs=(Kind.VERSION,),
     explained_by=(Because("JS017", Same.NODES),),
+    compares=True,
 )
 def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Servers of the cluster run different versions of nats-server.
@@ -221,7 +226,7 @@ def _release(version: str) -> tuple[tuple[int, ...], bool, str]:
     )
 
 
-@check("SV002", name="clock-skew", severity=Severity.WARNING, needs=(Kind.SERVER,))
+@check("SV002", name="clock-skew", severity=Severity.WARNING, needs=(Kind.SERVER,), compares=True)
 def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Finding | Gap]:
     """The clocks of servers differ by more than a second.
 
@@ -229,8 +234,8 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
     expire too early or too late. The times of messages and log lines cannot be compared. Raft does not depend on the
     clock.
 
-    How it is seen: the doctor compares the time in VARZ with the clock of this machine, and subtracts half of the round
-    trip time as the possible error. If all servers agree and only this machine differs, the finding is info.
+    How it is seen: the doctor compares the time in VARZ or STATZ with the clock of this machine, and subtracts half of
+    the round trip time as the possible error. If all servers agree and only this machine differs, the finding is info.
 
     What else it could be: a virtual machine that was paused. Its clock is corrected within minutes.
 
@@ -238,7 +243,7 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
 
     Verify: `timedatectl` on the node shows 'System clock synchronized: yes'.
     """
-    values, gaps = known(cluster, lambda node: node.server)
+    values, gaps = known(cluster, _clock)
     yield from gaps
     clocks = {node: Clock(seen.value.clock_offset, seen.value.round_trip / 2) for node, seen in sorted(values.items())}
     odd, reference = odd_clocks(clocks, most_seconds)
@@ -284,6 +289,10 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
         ),
         severity=severity,
     )
+
+
+def _clock(node: Node) -> Evidence[Server | Ping]:
+    return node.ping if isinstance(node.server, Missing) and isinstance(node.ping, Seen) else node.server
 
 
 def _ahead(seconds: float, other: str) -> str:

@@ -165,7 +165,7 @@ def _too_old(cluster: Cluster, node: Node, streams: dict[StreamKey, EvidenceEntr
     names = listing(dict.fromkeys(key.name for key in sorted(streams)))
     newest = _newest(each.version.value for each in cluster.nodes if isinstance(each.version, Seen))
     return Finding(
-        title=f"nats-server{version} on {node.name} is too old for {names}",
+        title=f"NATS{version} on {node.name} is too old for {names}",
         detail=f"{names} {verb(len(streams), 'uses a feature', 'use features')} of a newer version. "
         f"{node.name} has no replica until it is upgraded.",
         subject=Subject("node", node.name),
@@ -194,6 +194,7 @@ def _newest(versions: Iterable[str]) -> str:
     severity=Severity.CRITICAL,
     needs=(Kind.STORE,),
     explained_by=DIVIDED,
+    compares=True,
 )
 def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Two servers use one store directory: they overwrite each other's data.

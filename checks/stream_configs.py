@@ -54,6 +54,7 @@ _UNSET = "(not set)"
         Because("AC001", Same.NODES | Same.ACCOUNT),
         Because("AC003", Same.NODES | Same.ACCOUNT),
     ),
+    compares=True,
 )
 def config_split(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The on-disk configuration of a stream differs from the live one or between nodes.
@@ -234,6 +235,10 @@ def replicas_too_high(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     _, gaps = known(cluster, lambda node: node.streams)
     yield from gaps
+    _, unrouted = known(cluster, lambda node: node.configured_routes)
+    if len(unrouted) == cluster.size and not any(isinstance(node.jetstream, Seen) for node in cluster.nodes):
+        yield from unrouted  # there may be more nodes
+        return
     wanted = replicas_wanted(cluster.size)
     for stream in cluster.streams:
         had = stream.config.num_replicas

@@ -59,7 +59,8 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
 
     What it means: most replicas of the stream are down or disconnected, or an election is in progress.
 
-    How it is seen: none of the servers with the stream reports a leader.
+    How it is seen: none of the servers with the stream reports a leader. Without the system account, no leader
+    responds for the stream when its account's streams are listed.
 
     What else it could be: an election, which takes up to 9 s. Use --wait to check again later. While no node is down,
     the check is skipped until settling_seconds after a server started.
@@ -70,21 +71,25 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     """
     _, gaps = known(cluster, lambda node: node.jetstream)
     yield from gaps
+    unanswered = {(each.account, name) for each in cluster.listings for name in each.unanswered}
     leaderless = [
         stream
         for stream in cluster.streams
-        if stream.state is not None and not stream.leaders and stream.config.num_replicas > 1
+        if (stream.state is not None or (stream.account, stream.name) in unanswered)
+        and not stream.leaders
+        and stream.config.num_replicas > 1
     ]
     young = tuple(electing(cluster, settling_seconds)) if leaderless else ()
     yield from young
     for stream in leaderless if not young else ():
-        nodes = tuple(sorted(stream.listed_by))
+        nodes = tuple(sorted(stream.listed_by or stream.assigned))
+        where = "JSZ" if stream.listed_by else "STREAM.LIST"
         yield Finding(
             title=f"Stream {stream.name} has no leader",
             detail="The servers refuse writes until a majority of its replicas is up and connected.",
             subject=subject_of(stream),
             nodes=nodes,
-            evidence=tuple(EvidenceEntry(node, "JSZ", "a leader", "none") for node in nodes),
+            evidence=tuple(EvidenceEntry(node, where, "a leader", "none") for node in nodes),
             remedies=(
                 Remedy(
                     "Find the nodes that are down and start them",

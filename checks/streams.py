@@ -65,8 +65,9 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
     What it means: with one replica, the failure of one node makes the data unavailable or destroys it. Symphony uses
     R=3 for 3 and 4 nodes, R=5 for 5 or more nodes, and R=1 for fewer (specification, What Is Replicated).
 
-    How it is seen: num_replicas in the configuration that the stream's leader reports, or in meta.inf on disk. Streams
-    in memory, such as the mirrors of each user, are copied from their source and are not checked.
+    How it is seen: num_replicas in the configuration that the stream's leader reports, else in the log of the meta
+    group or in meta.inf on disk. Streams in memory, such as the mirrors of each user, are copied from their source and
+    are not checked.
 
     What else it could be: a bucket that was created while the cluster was smaller. Symphony adds replicas at its next
     start.
@@ -114,12 +115,12 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _holders(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
-    members = set(members_of(cluster, stream)) or set(stream.directories) or set(stream.listed_by)
+    members = set(members_of(cluster, stream)) or stream.assigned or stream.directories or stream.listed_by
     return tuple(sorted(members))
 
 
 def _where(stream: Stream) -> str:
-    return "JSZ" if stream.state is not None else "meta.inf"
+    return "JSZ" if stream.state is not None else "log of the meta group" if stream.assigned else "meta.inf"
 
 
 @check(

@@ -48,6 +48,7 @@ _Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
     severity=Severity.ERROR,
     needs=(Kind.ROUTE_TLS, Kind.CONFIGURED_ROUTES),
     explained_by=(Because("SV003", Same.SUBJECT), Because("CF006", Same.NODES)),
+    compares=True,
 )
 def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Only some nodes use TLS for routes, or the other nodes do not accept a certificate.

@@ -62,6 +62,7 @@ from symphony_doctor.model.finding import (
     join_names,
 )
 from symphony_doctor.model.identity import Flaw, Located, OperatorIdentity, Preloaded, SeedReference, Tier, Token
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import (
     Consumer,
     Disk,
@@ -74,6 +75,7 @@ from symphony_doctor.model.jetstream import (
     Stream,
     StreamConfig,
     StreamDirectory,
+    StreamListing,
     StreamState,
     UpstreamState,
     reported_accounts,
@@ -116,6 +118,7 @@ from symphony_doctor.model.server import (
     Health,
     Listener,
     LostClient,
+    Ping,
     Route,
     RouteGreeting,
     Running,
@@ -123,7 +126,7 @@ from symphony_doctor.model.server import (
 )
 from symphony_doctor.model.services import ClusterInfo, Ui, UiAnswer
 
-VERSION = 4
+VERSION = 5
 """Raised with each addition that a rule may rely on; what an older version had stays. See docs/writing-a-check.md."""
 
 T = TypeVar("T")
@@ -138,11 +141,12 @@ def check(
     explained_by: Iterable[Because] = (),
     transient: bool = False,
     protects_data: bool = False,
+    compares: bool = False,
 ) -> Callable[[RuleFunction], Check]:
     """Make a rule of a function; nothing is registered, the loader collects what a module holds.
 
     ``transient`` says that a cluster that starts may show it for some minutes, and that it passes by itself.
-    ``protects_data`` puts its findings above all others.
+    ``protects_data`` puts its findings above all others. A check that ``compares`` nodes cannot pass on some of them.
     Raises ``ValueError`` where the metadata cannot be right: it is reported as a broken plugin.
     """
 
@@ -160,6 +164,7 @@ def check(
             parameters=_thresholds(function),
             transient=transient,
             protects_data=protects_data,
+            compares=compares,
         )
 
     return decorate
@@ -246,6 +251,7 @@ __all__ = [
     "Health",
     "HeldStream",
     "IngressRoute",
+    "Instance",
     "Iterable",
     "Iterator",
     "JetStream",
@@ -269,6 +275,7 @@ __all__ = [
     "Obstacle",
     "Operation",
     "OperatorIdentity",
+    "Ping",
     "Pod",
     "PodMount",
     "PodService",
@@ -310,6 +317,7 @@ __all__ = [
     "StreamConfig",
     "StreamDirectory",
     "StreamKey",
+    "StreamListing",
     "StreamState",
     "Subject",
     "SymphonyConfig",

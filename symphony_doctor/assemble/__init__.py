@@ -1,6 +1,7 @@
 """Observations of any mixture of sources become one ``Cluster``: pure, and the only place that does it.
 
 - ``members``: which observations are of one node, and who is a node at all;
+- ``hosts``: the nodes whose configuration was not read;
 - ``foreign``: servers of another cluster that nodes have routes to, which are no nodes;
 - ``reported_settings``: what nats.config takes from an environment, by the server that runs with it;
 - ``addresses``: which node is at which route address;
@@ -30,6 +31,7 @@ from symphony_doctor.assemble.foreign import (
     without_foreign_addresses,
     without_foreign_routes,
 )
+from symphony_doctor.assemble.hosts import is_unread_host, with_data_directories, with_unread_hosts
 from symphony_doctor.assemble.load_balancers import match_servers_to_nodes
 from symphony_doctor.assemble.logs import with_logs
 from symphony_doctor.assemble.members import (
@@ -40,12 +42,15 @@ from symphony_doctor.assemble.members import (
     without_duplicates,
 )
 from symphony_doctor.assemble.merge import merge_nodes
+from symphony_doctor.assemble.node_draft import NodeDraft
 from symphony_doctor.assemble.reported_settings import with_reported_settings
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.assemble.server_state import unreachable_servers
+from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
+from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.load_balancer import LoadBalancer
 from symphony_doctor.sources.observation import (
     GivenCredentials,
@@ -73,6 +78,7 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
     """
     every = list(observations)
     files = sorted((each for each in every if isinstance(each, NodeFiles)), key=lambda each: each.directory)
+    files = with_data_directories(files)
     answers = _in_one_order(each for each in every if isinstance(each, ServerAnswers))
     probed = sorted((each for each in every if isinstance(each, RouteProbe)), key=_failure_last)
     probes = {each.address: each.answer for each in probed}
@@ -82,15 +88,28 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
     pack = _best([each.tokens for each in every if isinstance(each, ResolverPack)])
     foreign = foreign_answers(files, answers)
     answers = [each for each in answers if each.server_id not in foreign]
+    foreign_names = {each.server_name for each in foreign.values()}
+    files = [each for each in files if not (each.is_presumed and _server_name(each) in foreign_names)]
     unreachable = unreachable_servers(files, answers)
-    found, doubles = without_duplicates(find_members(files, answers, unreachable, scope, frozenset(foreign)))
-    found = [replace(each, node=with_reported_settings(each.node)) for each in found]
-    members = with_probes(found, ports)
+
+    def members_of(read: list[NodeFiles]) -> tuple[list[NodeDraft], RouteMap, tuple[str, ...]]:
+        found, doubles = without_duplicates(find_members(read, answers, unreachable, scope, frozenset(foreign)))
+        found = with_probes([replace(each, node=with_reported_settings(each.node)) for each in found], ports)
+        routes = without_foreign_addresses(map_routes(found, answering), found, answering, foreign)
+        return with_expected(found, routes, answers, scope), routes, doubles
+
+    unread = [each for each in files if is_unread_host(each)]
+    read = [each for each in files if not is_unread_host(each)]
+    members, routes, doubles = members_of(read)
+    members, left = with_unread_hosts(members, routes, unread)
+    # a route may name a host that is not a node's
+    if further := [each for each in left if not each.is_presumed]:
+        members, routes, doubles = members_of([*read, *further])
+        members, _ = with_unread_hosts(members, routes, (each for each in unread if each not in left))
     members = with_ui(members, (each for each in every if isinstance(each, UiAnswers)))
-    routes: RouteMap = without_foreign_addresses(map_routes(members, answering), members, answering, foreign)
-    members = with_expected(members, routes, answers, scope)
     given = sorted((each for each in every if isinstance(each, GivenLog)), key=lambda each: each.path)
-    joined = with_logs(merge_nodes(members, routes, probes, shown, pack, unreachable, scope), given)
+    listings = _listings(each for each in every if isinstance(each, StreamListing))
+    joined = with_logs(merge_nodes(members, routes, probes, shown, pack, unreachable, scope, listings), given)
     nodes = [without_foreign_routes(node, foreign) for node in joined]
     balancers = list(dict.fromkeys(each.balancer for each in every if isinstance(each, LoadBalancerFile)))
     given_claims = {each.claims for each in every if isinstance(each, GivenCredentials)}
@@ -103,15 +122,44 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         credentials=_credentials(claims),
         foreign_servers=foreign_servers(joined, foreign),
         unseen=(*unreachable_addresses(members, answers), *doubles),
+        access=_access((each for each in every if isinstance(each, UsedAccess)), nodes),
+        listings=listings,
     )
+
+
+def _server_name(files: NodeFiles) -> str:
+    name = files.nats_config.value.server_name if isinstance(files.nats_config, Seen) else None
+    return name.value if name is not None else ""
+
+
+def _listings(found: Iterable[StreamListing]) -> tuple[StreamListing, ...]:
+    """Return one listing for each account, one that succeeded if there are several."""
+    ordered = sorted(found, key=lambda each: (each.account, isinstance(each.streams, Missing), _content(each)))
+    return tuple(next(same) for _, same in groupby(ordered, lambda each: each.account))
+
+
+def _access(used: Iterable[UsedAccess], nodes: Iterable[Node]) -> tuple[UsedAccess, ...]:
+    """Return the means that were used, the best first."""
+    assigned = (
+        node.streams.value for node in nodes if isinstance(node.streams, Seen) and isinstance(node.jetstream, Missing)
+    )
+    log = [UsedAccess(Means.META_LOG)] if any(each.is_assigned for streams in assigned for each in streams) else []
+    return tuple(sorted({*used, *log}, key=lambda each: (list(Means).index(each.means), each.source, repr(each))))
 
 
 def _in_one_order(answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
     """Sort answers by who gave them. Their content, which may be long, decides only between answers of one server."""
 
-    def server(each: ServerAnswers) -> tuple[bool, str, str, str, str]:
+    def server(each: ServerAnswers) -> tuple[bool, bool, str, str, str, str]:
         # of two servers with one name, the one at the address that nats.config names is the node's
-        return each.directory is None, each.address, each.server_name or "", each.server_id or "", each.routed_as
+        return (
+            each.directory is None,
+            each.is_found,
+            each.address,
+            each.server_name or "",
+            each.server_id or "",
+            each.routed_as,
+        )
 
     ordered: list[ServerAnswers] = []
     for _, group in groupby(sorted(answers, key=server), server):

@@ -42,6 +42,12 @@ class RouteMap(Struct, frozen=True):
     expected: tuple[tuple[str, str | None], ...]
     shared: Mapping[str, tuple[str, ...]]
 
+    def name_at(self, address: str) -> str:
+        """Return what to call an unknown node at an address: its host, unless other nodes are on that host."""
+        host = split(address)[0]
+        others = (each.address for routes in self.listed.values() for each in routes if each.address != address)
+        return address if host in LOOPBACK_HOSTS or any(split(each)[0] == host for each in others) else host
+
     def leads_to(self, name: str) -> bool:
         """Tell whether any address is that of the node, or may be."""
         return name in self.targets.values() or any(name in names for names in self.shared.values())

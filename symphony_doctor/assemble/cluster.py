@@ -125,7 +125,8 @@ def _streams(nodes: tuple[Node, ...], account_names: dict[str, str]) -> tuple[St
                 continue
         name = account_names.get(key[0], "")
         if not live:
-            found.append(Stream(key[0], name, first.config, None, False, (), of(()), of(directories)))  # noqa: FBT003
+            assigned = of(tuple(name for names, each in held if each.is_assigned for name in names))
+            found.append(Stream(key[0], name, first.config, None, False, (), of(()), of(directories), assigned))  # noqa: FBT003
             continue
         by_leader = next((each for each in live if each[2].leader in map(server_names.get, each[0])), None)
         leaders = tuple(sorted({state.leader for _, _, state in live if state.leader}))

@@ -1,7 +1,7 @@
 """Servers of another cluster: nodes may have routes to them, and they are no members.
 
-A server is foreign where nobody answers for it by way of the servers that have a route to it, and where it refuses the
-credentials at its own address that these accept. One whose directory or address was given is a node all the same.
+A server is foreign where it rejects a user that other servers accept, and the meta group is complete without it.
+Else it is a node with another identity, as is one whose directory or address was given.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import ForeignServer, RouteGreeting
 
 if TYPE_CHECKING:
@@ -24,15 +25,41 @@ if TYPE_CHECKING:
 
 def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> dict[str, ServerAnswers]:
     """Return what foreign servers answered, by their ids."""
-    every = tuple(answers)
-    configs = (each.nats_config.value for each in files if isinstance(each.nats_config, Seen))
+    every, nodes = tuple(answers), tuple(files)
+    presumed = {each.directory for each in nodes if each.is_presumed}
+    own = [each for each in nodes if not each.is_presumed]
+    configs = (each.nats_config.value for each in own if isinstance(each.nats_config, Seen))
     named = {config.server_name.value for config in configs if config.server_name is not None}
-    given = {each.server_id for each in every if not each.is_refusal}
+    accepting = {each.server_id for each in every if isinstance(each.server, Seen) or isinstance(each.ping, Seen)}
+    given = {each.server_id for each in every if each.address and not each.is_found and each.directory not in presumed}
+    size, peers = _peers(own, every)
     return {
         each.server_id: each
         for each in every
-        if each.is_refusal and each.server_id and each.server_id not in given and each.server_name not in named
+        if each.refusal is not None
+        and accepting
+        and each.server_id is not None
+        and each.server_id not in accepting | given
+        and each.server_name not in named
+        and len(peers) >= size
+        and peer_id(each.server_name or "") not in peers
     }
+
+
+def _peers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> tuple[int, frozenset[str]]:
+    """Return the size of the meta group and the ids of its peers: as a server reports them, else as they are stored."""
+    groups = [(each.meta_group.value, each.server_name) for each in answers if isinstance(each.meta_group, Seen)]
+    if not groups:
+        return stored_peers(files)
+    peers = {peer.peer_id for group, _ in groups for peer in group.peers} | {peer_id(name or "") for _, name in groups}
+    return min(group.size for group, _ in groups), frozenset(peers)
+
+
+def stored_peers(nodes: Iterable[Node | NodeFiles]) -> tuple[int, frozenset[str]]:
+    """Return the size of the meta group and the ids of its peers, by the newest state on a disk; 0 if none was read."""
+    metas = (node.store.value.meta for node in nodes if isinstance(node.store, Seen))
+    newest = max((each.value for each in metas if isinstance(each, Seen)), key=lambda each: each.index, default=None)
+    return (newest.size, frozenset(newest.peers)) if newest is not None else (0, frozenset())
 
 
 def without_foreign_addresses(
@@ -62,12 +89,12 @@ def foreign_servers(nodes: Iterable[Node], foreign: Mapping[str, ServerAnswers])
     return tuple(
         ForeignServer(
             name=answers.server_name or server_id,
-            client_address=answers.server.where,
-            why=answers.server.why,
-            routed_by=tuple(node.name for node in every if any(route == server_id for route in _remotes(node))),
+            client_address=refusal.where,
+            why=refusal.why,
+            routed_by=tuple(node.name for node in every if _is_routed(node, server_id, answers)),
         )
         for server_id, answers in sorted(foreign.items(), key=lambda item: (item[1].server_name or "", item[0]))
-        if isinstance(answers.server, Missing)
+        if (refusal := answers.refusal) is not None
     )
 
 
@@ -93,8 +120,13 @@ def _leads_to(route: ConfiguredRoute, foreign: Mapping[str, ServerAnswers]) -> b
     return isinstance(route.probe, Seen) and route.probe.value.server_id in foreign
 
 
-def _remotes(node: Node) -> tuple[str, ...]:
-    return tuple(route.remote_id for route in node.routes.value) if isinstance(node.routes, Seen) else ()
+def _is_routed(node: Node, server_id: str, foreign: ServerAnswers) -> bool:
+    """Tell whether a node has a route to a foreign server: it reports one, or it advertises the same addresses."""
+    if isinstance(node.server, Seen) and isinstance(node.routes, Seen):
+        return any(route.remote_id == server_id for route in node.routes.value)
+    if isinstance(node.greeting, Missing) or isinstance(foreign.greeting, Missing):
+        return False
+    return not set(node.greeting.value.connect_urls).isdisjoint(foreign.greeting.value.connect_urls)
 
 
 def _joins(node: Node, foreign: Mapping[str, ServerAnswers]) -> bool:

@@ -13,7 +13,7 @@ These need not agree. Believed, in this order:
 4. an address that more than half of the nodes are configured to connect to, or that answers as a route
    port, and at which no node above is, is a node that is down or was not looked at: it bears the name
    that it answers with, or that of the one unaccounted peer of the meta group where there is just one
-   such address and one such peer, else it is called by its address.
+   such address and one such peer, else it is called by its host.
 
 A peer of the meta group alone is no node: it may be a ghost of one that was removed. An address alone is none either
 where all peers of the meta group are known nodes, and those that list the address have no route to one of them: that
@@ -28,16 +28,18 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from symphony_doctor.assemble.addresses import RouteMap, split
 from symphony_doctor.assemble.certificates import evidence_of
+from symphony_doctor.assemble.foreign import stored_peers
 from symphony_doctor.assemble.node_draft import NodeDraft, drafts_from_files, empty_draft
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
+from symphony_doctor.model.raft import name_of_peer, peer_id
 
 if TYPE_CHECKING:
-    from symphony_doctor.assemble.addresses import RouteMap
     from symphony_doctor.sources.observation import NodeFiles, ServerAnswers, UiAnswers
 
 
@@ -68,8 +70,22 @@ def find_members(
     _place_left(members, left, asked, scope)
     for answered in failed:
         _place_failed(members, answered)
+    _name_by_servers(members)
     _from_routes(members, unreachable, foreign, scope)
     return members
+
+
+def _name_by_servers(members: list[NodeDraft]) -> None:
+    """Replace the name of a host by that of its server, once it is known. A server without a name reports its id."""
+    for at, member in enumerate(members):
+        told = (each.value for each in (member.node.server, member.node.greeting) if isinstance(each, Seen))
+        name = next((each.server_name for each in told if each.server_name != each.server_id), None)
+        if (
+            member.is_named_by_host
+            and name
+            and all(name not in {each.node.name, each.server_name} for each in members if each is not member)
+        ):
+            members[at] = replace(member, node=replace(member.node, name=name), server_name=name)
 
 
 def with_ui(members: list[NodeDraft], answers: Iterable[UiAnswers]) -> list[NodeDraft]:
@@ -93,16 +109,20 @@ def with_expected(
     known = {member.server_name for member in members}
     # a node whose own address is not known is the node of some such address, and maybe bears the peer's name
     unplaced = [member for member in members if is_unplaced(member, routes)]
-    peers = sorted(_meta_peers(members) - known - {member.node.name for member in unplaced})
     silent = [address for address, answering in routes.expected if answering is None]
-    if not peers and _is_complete(members):
+    peers = sorted(
+        (_meta_peers(members) or _stored_names(members, silent))
+        - known
+        - {*(member.node.name for member in unplaced), *(answering for _, answering in routes.expected)}
+    )
+    if not peers and (_is_complete(members) or _has_stored_peers(members, routes)):
         # all peers answer: it is a former address, or a load balancer before the routes; beside an even number of peers
         # it is more likely the last node of the cluster, which has never started
         even = len(members) % 2 == 0
         silent = [address for address in silent if even and not _is_former(address, members, routes)]
     addresses = silent[len(unplaced) :]
     # as many unaccounted peers as addresses: they are these, though it is not known which is which
-    names = peers if len(peers) == len(addresses) else addresses
+    names = peers if len(peers) == len(addresses) else [routes.name_at(each) for each in addresses]
     known_from = ("routes", "nats") if names is peers else ("routes",)
     labels = {member.node.name for member in members}
     everyone = [
@@ -128,6 +148,24 @@ def _is_complete(members: Iterable[NodeDraft]) -> bool:
         and all(replica.has_name and replica.name in answering for replica in view.replicas)
         for view in views
     )
+
+
+def _stored_names(members: list[NodeDraft], addresses: Iterable[str]) -> set[str]:
+    """Return the names of the peers on a disk. It has only their ids, so hosts and similar names are tried."""
+    hosts = [name for each in addresses for name in (split(each)[0], split(each)[0].partition(".")[0])]
+    tried = [*hosts, *(member.server_name for member in members if member.server_name)]
+    by_id = {peer_id(name): name for name in tried}
+    found = (
+        by_id.get(peer) or name_of_peer(peer, tried) for peer in stored_peers(member.node for member in members)[1]
+    )
+    return set(filter(None, found))
+
+
+def _has_stored_peers(members: list[NodeDraft], routes: RouteMap) -> bool:
+    """Tell whether the servers that greet are all the peers on a disk, where no server reports the meta group."""
+    size, peers = stored_peers(member.node for member in members)
+    names = [*(member.server_name for member in members if member.server_id), *(name for _, name in routes.expected)]
+    return not _meta_peers(members) and 0 < size <= len(peers) and peers <= {peer_id(name) for name in names if name}
 
 
 def _is_former(address: str, members: Iterable[NodeDraft], routes: RouteMap) -> bool:
@@ -344,7 +382,7 @@ def _with(node: Node, answered: ServerAnswers) -> Node:
         name: getattr(answered, name)
         for name in (
             "greeting", "server", "routes", "jetstream", "meta_group", "health", "lost_clients",
-            "resolver_accounts",
+            "resolver_accounts", "ping",
         )
         if getattr(answered, name) != NOT_ASKED and not isinstance(getattr(node, name), Seen)
     }  # fmt: skip

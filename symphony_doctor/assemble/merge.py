@@ -7,7 +7,7 @@
 - configured routes: nats.config, else VARZ;
 - accounts held: the files of the resolver (they survive a restart), else the server's list;
 - account claims: the files, else the resolver pack for the accounts that the server's list names;
-- streams: the server, else the directories;
+- streams: the server, else the directories, the log of the meta group and the listings of accounts;
 - hosts and ports of its clients: see ``listeners``;
 - TLS of routes, certificates: see ``certificates``;
 - up or down: see ``running``.
@@ -18,8 +18,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, TypeVar
 
+from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.assemble.addresses import RouteMap, split
 from symphony_doctor.assemble.certificates import certificates, route_tls
 from symphony_doctor.assemble.listeners import listeners_of
 from symphony_doctor.assemble.members import is_unplaced
@@ -33,14 +35,19 @@ from symphony_doctor.model.cluster import ConfiguredRoute, Node
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Flaw, OperatorIdentity, Preloaded, Token
-from symphony_doctor.model.server import RouteGreeting, Running
+from symphony_doctor.model.jetstream import StreamListing
+from symphony_doctor.model.server import Ping, RouteGreeting, Running, Server
 
 if TYPE_CHECKING:
-    from symphony_doctor.assemble.addresses import RouteMap
     from symphony_doctor.assemble.node_draft import NodeDraft
     from symphony_doctor.assemble.scope import Scope
 
 T = TypeVar("T")
+
+
+class _Identity(Struct, frozen=True):
+    server_name: str
+    cluster_name: str
 
 
 def merge_nodes(
@@ -51,6 +58,7 @@ def merge_nodes(
     pack: Evidence[tuple[Token, ...]] | None,
     unreachable: Collection[str],
     scope: Scope,
+    listings: Iterable[StreamListing] = (),
 ) -> tuple[Node, ...]:
     """Return the nodes, sorted by name, with everything that is merged from several sources.
 
@@ -63,8 +71,9 @@ def merge_nodes(
     routed = {route.remote_name for node in nodes if isinstance(node.routes, Seen) for route in node.routes.value}
     heard = routed.difference(unreachable)
     nobody_asked = not any(isinstance(node.routes, Seen) for node in nodes)
-    answering_any = any(isinstance(node.greeting, Seen) or isinstance(node.server, Seen) for node in nodes)
-    believed, held = [], NodeData()
+    answering_any = any(isinstance(each, Seen) for node in nodes for each in (node.greeting, node.server))
+    answering_any |= any(isinstance(each, Seen) for each in probes.values())
+    believed, held = [], NodeData(nodes, listings)
     for node in nodes:
         there = [address for address, names in targets.items() if names == (node.name,) and address in probes]
         route_probes = [probes[address] for address in there]
@@ -81,7 +90,7 @@ def merge_nodes(
         encrypted = route_tls(node, route_probes)
         believed.append(
             replace(
-                _merged(node, running, routes, pack, held),
+                _merged(node, running, routes, pack, held, _identity(node, route_probes)),
                 configured_routes=_configured_routes(node, routes, targets, probes, shown),
                 route_tls=encrypted,
                 certificates=certificates(node, encrypted, [(address, shown[address]) for address in there]),
@@ -99,7 +108,10 @@ def _targets(members: list[NodeDraft], routes: RouteMap) -> dict[str, tuple[str,
         member.node.name for member in members if member.node.name not in answering and is_unplaced(member, routes)
     )
     for address, name in routes.expected:
-        targets[address] = (name,) if name is not None else (address,) if address in unplaced else unplaced
+        own = tuple(
+            each for each in unplaced if each in {address, split(address)[0], split(address)[0].partition(".")[0]}
+        )
+        targets[address] = (name,) if name is not None else own or unplaced
     return targets
 
 
@@ -109,32 +121,40 @@ def _merged(
     routes: RouteMap,
     pack: Evidence[tuple[Token, ...]] | None,
     node_data: NodeData,
+    told: Evidence[_Identity],
 ) -> Node:
     if isinstance(running, Seen) and not running.value.up:
         node = without_server_answers(node, running.value)
-    name = _server_name(node)
+    name = _server_name(node, told)
     return replace(
         node,
         running=running,
         server_name=name,
-        cluster_name=_cluster_name(node),
+        cluster_name=_cluster_name(node, told),
         operator=_operator(node),
         system_account=_system_account(node),
         preload=_preload(node),
         jetstream_enabled=_jetstream_enabled(node),
         accounts=_accounts(node, node_data),
         account_claims=_account_claims(node, pack),
-        streams=streams_of(node, node_data),
+        streams=streams_of(node, name, running, node_data),
         listeners=listeners_of(node, name, routes),
         version=_version(node),
     )
 
 
-def _server_name(node: Node) -> Evidence[str]:
-    if isinstance(node.server, Seen):
-        return Seen(node.server.value.server_name, "VARZ")
-    if isinstance(node.greeting, Seen):
-        return Seen(node.greeting.value.server_name, node.greeting.where)
+def _identity(node: Node, probes: Iterable[Evidence[RouteGreeting]]) -> Evidence[_Identity]:
+    """Return the names that a server reports of itself, in whichever way it was reached."""
+    for each in (node.server, node.greeting, node.ping, *probes):
+        if isinstance(each, Seen) and (told := each.value).server_name:
+            cluster = told.cluster_name if isinstance(told, Server | Ping) else told.cluster
+            return Seen(_Identity(told.server_name, cluster), each.where)
+    return NOT_ASKED
+
+
+def _server_name(node: Node, told: Evidence[_Identity]) -> Evidence[str]:
+    if isinstance(told, Seen):
+        return Seen(told.value.server_name, told.where)
     if isinstance(node.nats_config, Seen) and node.nats_config.value.server_name:
         located = node.nats_config.value.server_name
         return Seen(located.value, located.where)
@@ -143,11 +163,9 @@ def _server_name(node: Node) -> Evidence[str]:
     return better_reason(node.greeting, missing_from_config(node, "server_name"))
 
 
-def _cluster_name(node: Node) -> Evidence[str]:
-    if isinstance(node.server, Seen) and node.server.value.cluster_name:
-        return Seen(node.server.value.cluster_name, "VARZ")
-    if isinstance(node.greeting, Seen) and node.greeting.value.cluster:
-        return Seen(node.greeting.value.cluster, node.greeting.where)
+def _cluster_name(node: Node, told: Evidence[_Identity]) -> Evidence[str]:
+    if isinstance(told, Seen) and told.value.cluster_name:
+        return Seen(told.value.cluster_name, told.where)
     config = node.nats_config
     if isinstance(config, Seen) and config.value.cluster and config.value.cluster.name:
         located = config.value.cluster.name
@@ -162,6 +180,8 @@ def _version(node: Node) -> Evidence[str]:
         return Seen(node.server.value.version, "VARZ")
     if isinstance(node.greeting, Seen):
         return Seen(node.greeting.value.version, node.greeting.where)
+    if isinstance(node.ping, Seen):
+        return Seen(node.ping.value.version, node.ping.where)
     return better_reason(node.server, node.greeting)
 
 

@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
 from symphony_doctor.assemble.missing_reasons import better_reason
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.cluster import HeldStream, Node
-from symphony_doctor.model.evidence import Evidence, Seen
-from symphony_doctor.model.jetstream import StreamDirectory
+from symphony_doctor.model.evidence import Evidence, Missing, Seen
+from symphony_doctor.model.jetstream import MetaStore, StreamDirectory, StreamListing
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.server import Running
 
 
 class NodeData:
     """What follows from files: of nodes that hold the same it is one value."""
 
-    def __init__(self) -> None:
+    def __init__(self, nodes: Iterable[Node], listings: Iterable[StreamListing]) -> None:
+        # the log of a node that is down is out of date
+        metas = (
+            node.store.value.meta for node in nodes if isinstance(node.store, Seen) and isinstance(node.greeting, Seen)
+        )
+        read = [each for each in metas if isinstance(each, Seen) and _has_configs(each.value)]
+        self.meta = max(read, key=lambda each: each.value.index, default=None)
+        """the newest state of the meta group, if it has the configurations of the streams"""
+        self.listings = tuple(listings)
         self._streams: dict[int, tuple[HeldStream, ...]] = {}
         self._accounts: dict[int, frozenset[str]] = {}
 
@@ -31,15 +43,47 @@ class NodeData:
         return self._accounts[id(files)]
 
 
-def streams_of(node: Node, held: NodeData) -> Evidence[tuple[HeldStream, ...]]:
-    """Return the streams that a node holds: by its server, else by its directories."""
+def _has_configs(meta: MetaStore) -> bool:
+    return meta.assignments is not None and all(each.config is not None for each in meta.assignments)
+
+
+def streams_of(
+    node: Node, name: Evidence[str], running: Evidence[Running], held: NodeData
+) -> Evidence[tuple[HeldStream, ...]]:
+    """Return the streams that a node holds: by its server, else by all that its disk and other servers show."""
     if isinstance(node.jetstream, Seen):
         return Seen(
             tuple(HeldStream(state.account, state.config, state) for state in node.jetstream.value.streams),
             "JSZ",
             node.jetstream.lacking,
         )
-    if isinstance(node.stream_directories, Seen):
-        seen = node.stream_directories
-        return Seen(held.streams(seen.value), seen.where, seen.lacking)
-    return better_reason(node.jetstream, node.stream_directories)
+    directories = node.stream_directories
+    stored: Evidence[tuple[HeldStream, ...]] = (
+        Seen(held.streams(directories.value), directories.where, directories.lacking)
+        if isinstance(directories, Seen)
+        else better_reason(node.jetstream, directories)
+    )
+    is_up = isinstance(running, Seen) and running.value.up
+    if not is_up or isinstance(name, Missing) or (held.meta is None and not held.listings):
+        return stored
+    found = {(each.account, each.config.name): each for each in (stored.value if isinstance(stored, Seen) else ())}
+    found |= {(each.account, each.config.name): each for each in _placed_on(name.value, held)}
+    failed = next((each.streams for each in held.listings if isinstance(each.streams, Missing)), None)
+    if held.meta is not None:
+        return Seen(tuple(found.values()), stored.where if isinstance(stored, Seen) else held.meta.where, failed)
+    if isinstance(stored, Seen):
+        return Seen(tuple(found.values()), stored.where, stored.lacking or failed)
+    return Seen(tuple(found.values()), "STREAM.LIST", failed or stored)
+
+
+def _placed_on(server_name: str, held: NodeData) -> Iterator[HeldStream]:
+    """Yield the streams that the meta group has assigned to a server, then those that it leads."""
+    peer = peer_id(server_name)
+    for each in held.meta.value.assignments or () if held.meta is not None else ():
+        if peer in each.peers and each.config is not None:
+            yield HeldStream(each.account, each.config, None, is_assigned=True)
+    for listing in held.listings:
+        for state in listing.streams.value if isinstance(listing.streams, Seen) else ():
+            # a server that runs alone names no leader
+            if state.leader == server_name or not (state.leader or state.replicas):
+                yield HeldStream(state.account, state.config, state)

@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.assemble.certificates import evidence_of
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.observation import NodeFiles
@@ -25,41 +27,52 @@ class NodeDraft(Struct, frozen=True):
     server_name: str | None
     server_id: str | None = None
     directory: str | None = None
+    is_named_by_host: bool = False
 
 
 def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraft]:
-    """Return a node for each directory, by the name that was given for it, else its server's, else its own."""
+    """Return a node for each directory, by the name that was given for it, else its server's, else its host's.
+
+    Only nodes that share a host, and copies, are named by their directories.
+    """
     files = list(given)
     names = {each.directory: _configured_name(each) for each in files}
     count = Counter(name for name in names.values() if name)
+    hosts = Counter(each.host for each in files)
     members: list[NodeDraft] = []
     used: set[str] = set()
     for each in files:
         configured = names[each.directory]
-        base = PurePath(each.directory).name or each.directory
-        name = each.given_name or (configured if configured and count[configured] == 1 else base)
+        own = each.given_name or (configured if configured and count[configured] == 1 else "")
+        host = each.host if hosts[each.host] == 1 and each.host not in LOOPBACK_HOSTS else ""
+        name = own or host or PurePath(each.directory).name or each.directory
         if name in used:
             name = each.directory
         used.add(name)
-        node = replace(
-            empty_draft(name, ("files",), scope),
-            directory=each.directory,
-            symphony_config=each.symphony_config,
-            nats_config=each.nats_config,
-            account_files=each.account_files,
-            stream_directories=each.stream_directories,
-            log=each.log,
-            certificates=Seen(each.certificates, each.directory),
-            store=each.store,
-            disk_waits=each.disk_waits,
-            cpu_throttling=each.cpu_throttling,
-            memory_use=each.memory_use,
-            pod=each.pod,
-            instance=each.instance,
-            ui=scope.no_ui_address,
-        )
-        members.append(NodeDraft(node, configured, directory=each.directory))
+        node = with_files(replace(empty_draft(name, (), scope), ui=scope.no_ui_address), each)
+        members.append(NodeDraft(node, configured, directory=each.directory, is_named_by_host=bool(host and not own)))
     return members
+
+
+def with_files(node: Node, files: NodeFiles) -> Node:
+    """Return a node with all that was read on its host."""
+    return replace(
+        node,
+        known_from=("files", *node.known_from),
+        directory=files.directory,
+        symphony_config=files.symphony_config,
+        nats_config=files.nats_config,
+        account_files=files.account_files,
+        stream_directories=files.stream_directories,
+        log=files.log,
+        certificates=Seen((*evidence_of(node), *files.certificates), files.directory),
+        store=files.store,
+        disk_waits=files.disk_waits,
+        cpu_throttling=files.cpu_throttling,
+        memory_use=files.memory_use,
+        pod=files.pod,
+        instance=files.instance,
+    )
 
 
 def _configured_name(files: NodeFiles) -> str | None:
@@ -78,6 +91,10 @@ def empty_draft(name: str, known_from: tuple[str, ...], scope: Scope) -> Node:
         account_files=scope.no_files,
         stream_directories=scope.no_files,
         pod=scope.no_files,
+        instance=scope.no_files,
+        disk_waits=scope.no_files,
+        cpu_throttling=scope.no_files,
+        memory_use=scope.no_files,
         store=scope.no_files,
         ui=scope.no_ui,
         greeting=scope.no_greeting,

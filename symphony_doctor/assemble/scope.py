@@ -22,14 +22,14 @@ class Scope(Struct, frozen=True):
     @property
     def no_log(self) -> Missing:
         """Say why a node has no log."""
-        return Missing.of(Reason.NOT_GIVEN, detail="log (--node, --log)")
+        return Missing.of(Reason.NOT_GIVEN, detail="log (--ssh, --node, --log)")
 
     @property
     def no_ui(self) -> Missing:
         """Say why a node's UI port was not asked."""
         if not self.network:
             return Missing.of(Reason.OFFLINE)
-        return Missing.of(Reason.UNKNOWN, detail="its UI port (no --node directory)")
+        return self.no_files
 
     @property
     def no_ui_address(self) -> Missing:
@@ -59,4 +59,6 @@ class Scope(Struct, frozen=True):
             return Missing.of(Reason.OFFLINE)
         if not self.credentials:
             return Missing.of(Reason.NO_CREDENTIALS)
-        return Missing.of(Reason.NO_CONNECTION, detail="its server did not respond")
+        return Missing.of(
+            Reason.NO_CONNECTION, detail="its server was not asked: no known address or route leads to it"
+        )

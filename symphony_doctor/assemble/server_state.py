@@ -74,18 +74,14 @@ def server_state_of(
     Up: it answered, or another server has a route to it. Servers list the route to a host that drops all packets
     for minutes: where its addresses are silent, it must be among those ``heard`` by way of their routes; see
     ``unreachable_servers``.
-    Down: nothing answers at its client address nor at its route address, while some server of the cluster does
-    answer; or no server has a route to it and its address is not known. A port that accepts and says nothing
-    counts as silent: a server that hangs serves nobody. Where no server of the cluster answers from here, down is
-    one whose ports are closed and that said itself that it stops, or whose route port is closed on a host that
-    answers so; else it is unknown, as where nothing was tried.
+    Down: its unit or container has no process; or neither its client address nor its route address responds, while
+    some server of the cluster does; or no server has a route to it and its address is not known. A server that hangs
+    is down. Where no server of the cluster responds, see ``_by_closed_ports``.
     """
-    if isinstance(node.server, Seen):
-        return Seen(Running(up=True, how="its server responds"), "VARZ")
-    if isinstance(node.greeting, Seen):
-        return Seen(Running(up=True, how="its client port responds"), node.greeting.where)
+    if (responding := _responding(node)) is not None:
+        return responding
     if not scope.network:
-        return _by_log(node) or scope.no_greeting
+        return _without_process(node) or _by_log(node) or scope.no_greeting
     if any(isinstance(probe, Seen) for probe in route_probes):
         return Seen(Running(up=True, how="its route port responds"), "INFO")
     silent = [
@@ -96,9 +92,11 @@ def server_state_of(
     hung = any(missing.reason is Reason.NO_RESPONSE for missing in silent)
     if server_name in (answering if silent else routed) and not hung:
         return Seen(Running(up=True, how="another server has a route to it"), "ROUTEZ")
-    untold = [missing for missing in (node.server, *silent) if missing.state is State.INTERRUPTED]
+    untold = [each for each in (node.server, *silent) if isinstance(each, Missing) and each.state is State.INTERRUPTED]
     if untold:
         return untold[0]
+    if (stopped := _without_process(node)) is not None and not hung:
+        return stopped
     unresolved = [missing for missing in silent if missing.reason is Reason.UNRESOLVED]
     if not answering_any or (unresolved and len(unresolved) == len(silent) and nobody_asked):
         return _by_closed_ports(node, silent, route_probes)
@@ -107,6 +105,16 @@ def server_state_of(
     if nobody_asked:
         return scope.no_greeting
     return Seen(Running(up=False, how="no server has a route to it"), "ROUTEZ")
+
+
+def _responding(node: Node) -> Seen[Running] | None:
+    if isinstance(node.server, Seen):
+        return Seen(Running(up=True, how="its server responds"), "VARZ")
+    if isinstance(node.greeting, Seen):
+        return Seen(Running(up=True, how="its client port responds"), node.greeting.where)
+    if isinstance(node.ping, Seen):
+        return Seen(Running(up=True, how="its server responds"), node.ping.where)
+    return None
 
 
 def still_loading(node: Node) -> Seen[Running] | None:
@@ -122,6 +130,15 @@ def still_loading(node: Node) -> Seen[Running] | None:
     return Seen(Running(up=False, how="it is still loading its streams", loading=last.loading), last.path)
 
 
+def _without_process(node: Node) -> Seen[Running] | None:
+    """Return that a server is down where its unit or its container has no process."""
+    if isinstance(node.instance, Seen) and node.instance.value.is_running is False:
+        return Seen(Running(up=False, how=f"unit {node.instance.value.unit} has no process"), node.instance.where)
+    if isinstance(node.pod, Seen) and (node.pod.value.is_stopped or node.pod.value.waiting):
+        return Seen(Running(up=False, how="its container does not run"), node.pod.where)
+    return None
+
+
 def _by_log(node: Node) -> Seen[Running] | None:
     """Return that a server is down where its log ends with the reason; every start since would be in it."""
     logs = node.log.value if isinstance(node.log, Seen) else ()
@@ -133,15 +150,19 @@ def _by_log(node: Node) -> Seen[Running] | None:
 def _by_closed_ports(
     node: Node, silent: list[Missing], route_probes: list[Evidence[RouteGreeting]]
 ) -> Evidence[Running]:
-    """Tell whether a server is down where no server of the cluster answers: closed ports are the only proof.
+    """Tell whether a server is down where no server of the cluster answers: closed or hung ports are the proof.
 
     That nothing listens on loopback is true as well where the directory is a copy from another machine. It is not where
-    a server of this machine wrote the log, and the others have their routes to it on loopback: it is no container's.
+    the node has a unit here, or where a server of this machine wrote the log and the routes to it are on loopback.
     """
+    hung = next((missing for missing in silent if missing.reason is Reason.NO_RESPONSE), None)
+    if hung is not None and node.known_from != ("nats",):
+        # a firewall does not accept a connection; an address that was only given may be a load balancer's
+        return Seen(Running(up=False, how=hung.why, hangs=True), hung.where)
     if silent and all(missing.reason is Reason.REFUSED for missing in silent):
         logs = node.log.value if isinstance(node.log, Seen) else ()
         is_here = bool(route_probes) and all(log.is_original for log in logs)
-        stopped = bool(logs) and (is_here or all(log.stopped for log in logs))
+        stopped = isinstance(node.instance, Seen) or (bool(logs) and (is_here or all(log.stopped for log in logs)))
         elsewhere = (each for each in route_probes if isinstance(each, Missing) and not _LOOPBACK.match(each.where))
         closed = silent[0] if stopped else next(elsewhere, None)
         if closed is not None:

@@ -16,7 +16,7 @@ from symphony_doctor.bundles.codec import CodecError, codec
 from symphony_doctor.bundles.files import BundleFile
 from symphony_doctor.bundles.json_stream import JsonStream, PieceError
 
-SCHEMA: Final = 4
+SCHEMA: Final = 5
 """The version of manifest and snapshot; a bundle with a greater one is of a newer doctor.
 
 1: the first; 2: an earlier sample in the snapshot, the servers' own answers, what was masked and where; 3: streams that

@@ -203,7 +203,7 @@ class InventoryTargets(Struct, frozen=True):
     logs: tuple[LogFile, ...] = ()
 
 
-def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool) -> InventoryTargets:
+def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bool = False) -> InventoryTargets:
     """Take all that is to be looked at; raises ``UsageError`` with line and column."""
     nodes = tuple(
         (name, node, (*loaded_inventory.choice.path("nodes"), name))
@@ -230,7 +230,7 @@ def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool) -> InventoryT
         ]
         if found is None and server is None:
             raise loaded_inventory.wrong(path, "expected dir, nats or both")
-    if sudo and not any(isinstance(each.host, SshHost) for each in directories):
+    if sudo and not has_peers and not any(isinstance(each.host, SshHost) for each in directories):
         raise UsageError("--sudo is only for ssh:// nodes, and the inventory has none")
     balancers = each_of(loaded_inventory.choice.value("load_balancers"), loaded_inventory.choice.path("load_balancers"))
     return InventoryTargets(

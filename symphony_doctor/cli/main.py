@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 COMMANDS = {
     "run": "Diagnose a cluster.",
     "fix": "Repair a cluster; view or undo repairs.",
+    "credentials": "Write credentials of the system account to a file.",
     "join": "Turn one instance into a cluster, or add nodes, without data loss.",
     "ok-to-stop": "Check whether nodes can be stopped now.",
     "bundle": "Collect evidence for support; list or check a bundle.",

@@ -8,10 +8,13 @@ import click
 
 GROUPS: Final = {
     "What to diagnose": (
-        *("nodes", "local", "docker", "kubernetes", "servers", "bundles", "inventory", "profile", "no_inventory"),
-        *("load_balancers", "logs", "sudo", "debug_pods"),
+        *("ssh", "nodes", "local", "docker", "kubernetes", "servers", "bundles", "inventory", "profile"),
+        *("no_inventory", "load_balancers", "logs", "sudo", "debug_pods"),
     ),
-    "Access to NATS": ("creds", "nkey", "context", "tlsca", "tlscert", "tlskey", "offline", "timeout", "gentle"),
+    "Access to NATS": (
+        *("creds", "nkey", "context", "no_seeds", "tlsca", "tlscert", "tlskey"),
+        *("offline", "timeout", "gentle"),
+    ),
     "Report": ("format_", "json", "output", "verbose", "quiet", "no_color", "fail_on", "baseline"),
     "Checks": ("selected", "ignored", "checks_directories", "samples", "interval"),
     "Waiting and watching": ("wait", "watch", "every"),

@@ -13,10 +13,10 @@ from symphony_doctor.cli.inventory import OPTIONS as INVENTORY
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
 
-_DURATION = lazy_pattern(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h)?")
+_DURATION = lazy_pattern(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h|d)?")
 _SIZE = lazy_pattern(r"(\d{1,12})\s*([kmg]?)(?:i?b)?")
 _BYTES = {"": 1, "k": 1024, "m": 1024**2, "g": 1024**3}
-_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, None: 1.0}
+_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0, None: 1.0}
 
 
 class _Duration(click.ParamType[float]):
@@ -66,7 +66,14 @@ OPTIONS = (
         help="Symphony directory of a node: local, ssh://[USER@]HOST[:PORT]/DIR, docker://CONTAINER/DIR or "
         "k8s://NAMESPACE/POD[:CONTAINER]/DIR (repeatable).",
     ),
-    click.option("--sudo", is_flag=True, help="Read ssh:// nodes with passwordless sudo."),
+    click.option(
+        "--ssh",
+        is_flag=False,
+        flag_value="",
+        metavar="[USER]",
+        help="Read the other nodes, too: through SSH, at the hosts that the routes name.",
+    ),
+    click.option("--sudo", is_flag=True, help="Read nodes through SSH with passwordless sudo."),
     click.option(
         "--local", is_flag=True, help="Find nodes on this machine: systemd units, processes, common directories."
     ),
@@ -100,8 +107,9 @@ OPTIONS = (
         multiple=True,
         metavar="FILE",
         type=click.Path(path_type=Path, readable=False),
-        help="Credentials file of the system account. Repeat for an account with access to services.",
+        help="Credentials file, best of the system account (repeatable).",
     ),
+    click.option("--no-seeds", is_flag=True, help="Do not make users from the seeds in symphony.config."),
     click.option("--nkey", metavar="FILE", type=click.Path(path_type=Path), help="File with the nkey seed of a user."),
     click.option("--context", metavar="NAME", help="Context of the nats command line."),
     click.option("--tlsca", metavar="FILE", type=click.Path(path_type=Path), help="CA certificate file."),

@@ -6,11 +6,16 @@ import os
 from pathlib import Path
 from typing import Final
 
+import click
+
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.files.reading import directory_at
 from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.node.paths import has_data
 from symphony_doctor.sources.remote.container_host import ContainerUrlError, is_container, parse_container
 from symphony_doctor.sources.remote.host import SshHost, SshUrlError, is_remote, parse
 
@@ -79,6 +84,12 @@ def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--no
             f"{option}: {directory} is not the directory of a node, but contains some. Use {option} for each: "
             f"{', '.join(map(str, inside[:_MOST_NAMED]))}"
         )
+    if not _is_node(path) and has_data(path, LOCAL):
+        from symphony_doctor.sources.discovery.local import configuration_of
+
+        if (other := configuration_of(path)) is not None:
+            click.echo(printable(f"{option}: {directory} has the data of the node in {other}"), err=True)
+            path = other
     return NodeDirectory(path, name)
 
 
@@ -107,8 +118,13 @@ def new_node(text: str, *, sudo: bool) -> NodeDirectory:
     return NodeDirectory(Path(directory).absolute(), name)
 
 
-def node_directories(texts: tuple[str, ...], *, sudo: bool = False) -> tuple[NodeDirectory, ...]:
-    """Read every ``--node``; one directory, or one name, is one node. ``sudo``: how those of other hosts are read."""
+def node_directories(
+    texts: tuple[str, ...], *, sudo: bool = False, has_peers: bool = False
+) -> tuple[NodeDirectory, ...]:
+    """Read every ``--node``; one directory, or one name, is one node.
+
+    ``sudo`` is how those of other hosts are read, and the peers of ``--ssh``.
+    """
     found: list[NodeDirectory] = []
     places: dict[str, str] = {}
     for text in texts:
@@ -120,6 +136,6 @@ def node_directories(texts: tuple[str, ...], *, sudo: bool = False) -> tuple[Nod
             raise UsageError(f"--node: two directories are named {node.name}")
         places[place] = text
         found.append(node)
-    if sudo and not any(isinstance(node.host, SshHost) for node in found):
-        raise UsageError("--sudo is only for ssh:// nodes. Use --node ssh://[USER@]HOST/DIR")
+    if sudo and not has_peers and not any(isinstance(node.host, SshHost) for node in found):
+        raise UsageError("--sudo is only for ssh:// nodes. Use --ssh, or --node ssh://[USER@]HOST/DIR")
     return tuple(found)

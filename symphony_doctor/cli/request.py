@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import inspect
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Mapping
 from functools import wraps
 from pathlib import Path
 from typing import Any
 
-import click
-from msgspec.structs import replace
-
+from symphony_doctor.cli.discovery import add_discovered, discover, labelled_in, with_peers
 from symphony_doctor.cli.inventory import (
     InventoryTargets,
     inventory_lines,
@@ -27,104 +25,8 @@ from symphony_doctor.cli.options import OPTIONS, samples_option
 from symphony_doctor.cli.paths import load_balancers as balancer_files
 from symphony_doctor.cli.paths import log_file, node_directories
 from symphony_doctor.errors import UsageError
-from symphony_doctor.sources.discovery.search import Search
-from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import KUBERNETES, ContainerHost
 from symphony_doctor.sources.request import Request
-
-ROOT = Path("/")
-
-
-def add_discovered(
-    given: tuple[NodeDirectory, ...], *, local: bool, docker: str | None, kubernetes: str | None, offline: bool
-) -> tuple[NodeDirectory, ...]:
-    """Return the directories given and those that are found. Raises ``UsageError`` that says where was looked.
-
-    What is described in a compose file goes before the same directory elsewhere: its ports and mounts are known.
-    """
-    nodes = list(given)
-    for option, search in _searches(local=local, docker=docker, kubernetes=kubernetes, offline=offline):
-        if not search.found:
-            places = "".join(f"\n  {each}" for each in search.looked)
-            raise UsageError(
-                f"{option} found no node, that is, no directory with symphony.config or nats.config. Use "
-                f"--node DIR. Searched:{places}"
-            )
-        seen: set[str] = set()
-        for each in search.found:
-            if each.node.identity in seen:
-                click.echo(f"{option}: several services use {each.node.place}, which is read once", err=True)
-            seen.add(each.node.identity)
-            if all(node.identity != each.node.identity for node in nodes):
-                click.echo(f"{option}: node {_shown(each.node)}: {each.why}", err=True)
-                nodes.append(_distinct_name(each.node, nodes))
-        for line in search.told:
-            click.echo(f"{option}: {line}", err=True)
-    return tuple(nodes)
-
-
-def discover(*, offline: bool) -> tuple[NodeDirectory, ...]:
-    """Return the nodes to diagnose where the command line names none, and say which.
-
-    The first of these that has any: the current directory, the nodes of this machine, the Compose project here.
-    """
-    search = next((each for each in _places(offline=offline) if each.found), None)
-    nodes: list[NodeDirectory] = []
-    for each in search.found if search is not None else ():
-        click.echo(f"Found node {_shown(each.node)}: {each.why}", err=True)
-        nodes.append(_distinct_name(each.node, nodes))
-    return tuple(nodes)
-
-
-def _places(*, offline: bool) -> Iterator[Search]:
-    """Yield the searches one after the other: a later one costs nothing where an earlier one has found a node."""
-    from symphony_doctor.formats.services.compose_file import NAMES
-
-    here = Search(ROOT)
-    here.take(Path.cwd(), "the current directory")
-    yield here
-    yield from (search for _, search in _searches(local=True, docker=None, offline=offline))
-    if any((Path.cwd() / name).is_file() for name in NAMES):
-        yield from (search for _, search in _searches(local=False, docker="", offline=offline))
-
-
-def _shown(node: NodeDirectory) -> str:
-    return f"{node.name}={node.place}" if node.name else node.place
-
-
-def _searches(
-    *, local: bool, docker: str | None, kubernetes: str | None = None, offline: bool
-) -> list[tuple[str, Search]]:
-    found = []
-    if docker is not None:
-        from symphony_doctor.sources.discovery.compose import find_docker
-        from symphony_doctor.sources.discovery.docker import docker_of
-
-        environment = dict(os.environ)
-        program = docker_of(environment, offline=offline)
-        found.append(("--docker", find_docker(ROOT, Path.cwd(), docker, environment, program)))
-    if kubernetes is not None:
-        from symphony_doctor.sources.discovery.kubernetes import find_kubernetes, kubectl_of
-
-        found.append(("--kubernetes", find_kubernetes(kubernetes, kubectl_of(os.environ))))
-    if local:
-        from symphony_doctor.sources.discovery.local import find_local
-
-        home = os.environ.get("HOME")
-        found.append(("--local", find_local(ROOT, Path(home) if home else None, Path.cwd())))
-    return found
-
-
-def _labelled_in(nodes: tuple[NodeDirectory, ...]) -> tuple[Path, ...]:
-    """Return the Compose files with labels of Traefik for these nodes."""
-    found = [each.container.labelled_in for each in nodes if each.container is not None]
-    return tuple(dict.fromkeys(each for each in found if each is not None))
-
-
-def _distinct_name(node: NodeDirectory, others: list[NodeDirectory]) -> NodeDirectory:
-    """Leave a name away that another node has: its server has one of its own."""
-    taken = any(node.name == other.name for other in others if other.name is not None)
-    return replace(node, name=None) if taken else node
 
 
 def request_of(
@@ -153,6 +55,8 @@ def request_of(
     interval: float = 5.0,
     debug_pods: str | None = None,
     gentle: bool = False,
+    ssh: str | None = None,
+    no_seeds: bool = False,
 ) -> Request:
     """Return what the options ask for; raise ``UsageError`` or ``InputError``."""
     wanted = LoginOptions(servers, creds, nkey, context, tlsca, tlscert, tlskey)
@@ -166,9 +70,9 @@ def request_of(
     is_named = bool(nodes or is_searched or servers or bundles)
     if loaded_inventory is None or is_named:
         taken = InventoryTargets()
-        directories = node_directories(nodes, sudo=sudo)
+        directories = node_directories(nodes, sudo=sudo, has_peers=ssh is not None)
     else:
-        taken = read_targets(loaded_inventory, sudo=sudo)
+        taken = read_targets(loaded_inventory, sudo=sudo, has_peers=ssh is not None)
         directories, wanted = taken.directories, wanted if offline else login_options_from(loaded_inventory, wanted)
     if any(isinstance(each.host, ContainerHost) for each in directories):
         from symphony_doctor.sources.discovery.kubernetes import with_containers
@@ -176,18 +80,26 @@ def request_of(
         directories = with_containers(directories, os.environ)
     if is_searched:
         directories = add_discovered(directories, local=local, docker=docker, kubernetes=kubernetes, offline=offline)
-    if not (is_named or directories or taken.servers or wanted.is_any):
-        directories = discover(offline=offline)
+    if not (is_named or directories or taken.servers):
+        directories = discover(wanted, offline=offline, seconds=timeout)
     login = log_in(wanted, {} if offline else os.environ, named=bool(directories or bundles or taken.servers))
     reached = () if offline else (*taken.servers, *login.servers)
     if not (directories or reached or bundles):
         raise UsageError(no_cluster_error(loaded_inventory))
+    if ssh is not None:
+        directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=timeout)
     if debug_pods is not None and not any(each.place.startswith(KUBERNETES) for each in directories):
         raise UsageError("--debug-pods is only for pods. Use --kubernetes or --node k8s://NAMESPACE/POD/DIR")
     judging = judging_from(loaded_inventory)
     print_notices(
         (*inventory_lines(loaded_inventory, judging, directories, reached, wanted.said, is_named=is_named), *login.said)
     )
+    options = {
+        "node": nodes, "local": local, "docker": docker, "kubernetes": kubernetes, "ssh": ssh, "sudo": sudo,
+        "inventory": inventory, "profile": profile, "no-inventory": no_inventory, "server": servers, "creds": creds,
+        "nkey": nkey, "context": context, "no-seeds": no_seeds, "offline": offline, "tlsca": tlsca, "tlscert": tlscert,
+        "tlskey": tlskey,
+    }  # fmt: skip
     return Request(
         directories=directories,
         servers=reached,
@@ -196,7 +108,7 @@ def request_of(
         network=not offline,
         seconds=timeout,
         environment=dict(os.environ),
-        load_balancers=balancer_files(load_balancers) or taken.load_balancers or _labelled_in(directories),
+        load_balancers=balancer_files(load_balancers) or taken.load_balancers or labelled_in(directories),
         logs=tuple(log_file(each) for each in logs) or taken.logs,
         tls=login.tls,
         bundles=tuple(dict.fromkeys(bundles)),
@@ -206,12 +118,24 @@ def request_of(
         judging=judging,
         debug_image=debug_pods,
         is_gentle=gentle and not offline,
+        uses_seeds=not no_seeds,
+        options=_words(options),
+        is_named=is_named or inventory is not None or profile is not None,
     )
+
+
+def _words(options: Mapping[str, object]) -> tuple[str, ...]:
+    """Return options as they are written on a command line."""
+    values = (
+        (name, each) for name, value in options.items() for each in (value if isinstance(value, tuple) else (value,))
+    )
+    given = ((name, each) for name, each in values if each is not None and each is not False)
+    return tuple(word for name, each in given for word in (f"--{name}", "" if each is True else str(each)) if word)
 
 
 EVIDENCE = (
     "nodes", "sudo", "local", "docker", "kubernetes", "servers", "creds", "nkey", "context", "tlsca", "tlscert",
-    "tlskey", "offline", "timeout", "inventory", "no_inventory", "profile", "debug_pods",
+    "tlskey", "offline", "timeout", "inventory", "no_inventory", "profile", "debug_pods", "ssh", "no_seeds",
 )  # fmt: skip
 """The options by which nodes and servers are reached."""
 

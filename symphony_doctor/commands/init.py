@@ -126,7 +126,7 @@ def chosen(table: Table) -> Iterator[str]:
 
 _NOT_HERE = ("inventory", "no_inventory", "profile", "debug_pods")
 _TAKEN = (*(name for name in EVIDENCE if name not in _NOT_HERE), "load_balancers")
-_WHERE = ("nodes", "local", "docker", "kubernetes", "servers", "context")
+_WHERE = ("ssh", "nodes", "local", "docker", "kubernetes", "servers", "context")
 
 
 def _init(output: Path, *, force: bool, print_schema: bool, **options: Any) -> None:  # noqa: ANN401 - as click has it

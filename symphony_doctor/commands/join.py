@@ -21,9 +21,7 @@ from symphony_doctor.formats.printable import printable
 from symphony_doctor.remedies.repair_options import DEFAULT_SERVICE
 
 if TYPE_CHECKING:
-    from symphony_doctor.remedies.join_steps import JoinAccess
     from symphony_doctor.secrets.redaction import Secrets
-    from symphony_doctor.sources.nats.credentials import Tls
     from symphony_doctor.workflows.join import Mode
 
 _FILE = click.Path(path_type=Path)
@@ -36,7 +34,13 @@ _FILE = click.Path(path_type=Path)
 @click.option("--config-only", is_flag=True, help="Write the configuration, but do not start any node.")
 @click.option("--undo", is_flag=True, help="Restore the configuration from before the last join of these nodes.")
 @click.option("--yes", is_flag=True, help="Apply the plan without confirmation.")
-@click.option("--creds", metavar="FILE", type=_FILE, help="Credentials file of the system account.")
+@click.option(
+    "--creds",
+    metavar="FILE",
+    type=_FILE,
+    help="Credentials file of the system account.  [default: a user from a seed of PRIMARY]",
+)
+@click.option("--no-seeds", is_flag=True, help="Do not make a system user from a seed in symphony.config.")
 @click.option(
     "--repair-creds", multiple=True, metavar="FILE", type=_FILE, help="Credentials file of an account with streams."
 )
@@ -78,6 +82,7 @@ def command(
     undo: bool,
     yes: bool,
     creds: Path | None,
+    no_seeds: bool,
     repair_creds: tuple[Path, ...],
     temporary_keys: bool,
     services: tuple[str, ...],
@@ -102,28 +107,25 @@ def command(
     \b
     Examples:
       symphony-doctor join /opt/symphony ssh://node2/opt/symphony
-        ssh://node3/opt/symphony --creds system.creds
+        ssh://node3/opt/symphony
       symphony-doctor join node1 node2 node3 --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.remedies.join_steps import JoinAccess
     from symphony_doctor.remedies.journal import default_directory
     from symphony_doctor.remedies.node_shell import NodeShell
-    from symphony_doctor.sources.nats.credentials import checked_tls
+    from symphony_doctor.sources.nats.credentials import by_account, checked_tls, creds_file
     from symphony_doctor.workflows.diagnose import new_secrets
     from symphony_doctor.workflows.join import JoinRequest, Mode, join
+    from symphony_doctor.workflows.join_survey import survey
 
     known = new_secrets()
     inventory = load_inventory(None, None, none=no_inventory)
     if creds is None and inventory is not None:
         creds = next((inventory.path_of(each) for each, _ in each_of(inventory.choice.value("creds"), ())), None)
-    access: JoinAccess | None = None
     mode = _mode(dry_run=dry_run, config_only=config_only, undo=undo)
-    if creds is not None:
-        tls = checked_tls(tlsca, tlscert, tlskey, "--tls")
-        access = _access(creds, repair_creds, tls, makes_keys=temporary_keys, seconds=timeout)
-    elif mode is Mode.JOIN:
-        raise UsageError(
-            "--creds FILE is missing. join needs system-account credentials to read and compare all streams"
-        )
+    tls = checked_tls(tlsca, tlscert, tlskey, "--tls")
+    system = creds_file(creds, "--creds") if creds is not None else None
+    given = by_account(creds_file(each, "--repair-creds") for each in repair_creds)
     commands, hosts = by_name(services), by_name(addresses)
     if "" in hosts:
         raise UsageError("--address: expected NAME=HOST")
@@ -135,8 +137,15 @@ def command(
         shells.append(NodeShell(name, place, dict(os.environ), service))
     if len({each.place.identity for each in shells}) < len(shells):
         raise UsageError("two nodes have the same directory")
+    start = run_interruptible(survey(shells, tls, known, timeout, uses_seeds=system is None and not no_seeds))
+    if system is None and mode is Mode.JOIN and isinstance(start.system, str):
+        raise UsageError(f"join needs the system account to read and compare all streams, but has {start.system}")
+    # without --creds, --config-only and a dry run of nodes that are down need no server
+    if system is None and not isinstance(start.system, str) and (mode in {Mode.JOIN, Mode.UNDO} or start.is_up):
+        system = None if mode is Mode.CONFIG_ONLY else start.system
+    access = JoinAccess(system, given, start.tls, temporary_keys, timeout) if system is not None else None
     request = JoinRequest(
-        shells=tuple(shells),
+        shells=start.shells,
         addresses=hosts,
         access=access,
         folder=(journal or default_directory(os.environ)).absolute(),
@@ -145,15 +154,6 @@ def command(
         mode=mode,
     )
     return run_interruptible(join(request, known, lambda text: _tell(text, known), lambda text: _agrees(text, yes=yes)))
-
-
-def _access(creds: Path, repair_creds: tuple[Path, ...], tls: Tls, *, makes_keys: bool, seconds: float) -> JoinAccess:
-    from symphony_doctor.remedies.join_steps import JoinAccess
-    from symphony_doctor.sources.nats.credentials import by_account, creds_file
-
-    system = creds_file(creds, "--creds")
-    given = by_account(creds_file(each, "--repair-creds") for each in repair_creds)
-    return JoinAccess(system, given, tls, makes_keys, seconds)
 
 
 def _mode(*, dry_run: bool, config_only: bool, undo: bool) -> Mode:

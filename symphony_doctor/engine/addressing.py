@@ -13,6 +13,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.model.access import REPAIR_FILE
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import EDITOR, Command, command_of, without_sudo
 from symphony_doctor.model.configuration import Setting
@@ -68,7 +69,9 @@ def with_access(report: Report, cluster: Cluster, access: Access) -> Report:
     # without an answer nobody has refused them
     is_system = not servers or any(isinstance(node.server, Seen) for node in cluster.nodes)
     if not access.server and servers:
-        access = replace(access, server=("--server", servers[0].client_url or ""))
+        # no certificate names loopback
+        named = [node for node in servers if access.tls and not (node.client_url or "").startswith("127.0.0.1:")]
+        access = replace(access, server=("--server", (named or servers)[0].client_url or ""))
     if not access.server and not any(node.client_url for node in cluster.nodes):
         return report
     if not is_system:
@@ -81,6 +84,34 @@ def with_access(report: Report, cluster: Cluster, access: Access) -> Report:
     return _with_commands(
         report, lambda command, account: _command(command, access, command.account or account), access.accounts
     )
+
+
+def with_own_credentials(report: Report, making: tuple[str, ...]) -> Report:
+    """Return the report in which ``making`` writes the system credentials that ``nats`` commands lack, before them."""
+
+    def completed(arguments: tuple[str, ...]) -> tuple[str, ...]:
+        is_lacking = arguments[:1] == ("nats",) and "--server" in arguments and not {"--creds", "--nkey"} & {*arguments}
+        return (
+            _with_options(arguments, ("--creds", REPAIR_FILE)) if is_lacking and _needs_system(arguments) else arguments
+        )
+
+    def change(commands: Iterable[Command | str], _: str) -> tuple[Command | str, ...]:
+        found: list[Command | str] = []
+        made: set[str | None] = set()
+        for each in commands:
+            if isinstance(each, str):
+                found.append(each)
+                continue
+            new = replace(
+                each, arguments=completed(each.arguments), pipe=completed(each.pipe), then=completed(each.then)
+            )
+            if new != each and each.node not in made:
+                made.add(each.node)
+                found.append(Command((*making, "--repair"), each.node, comment=each.comment))
+            found.append(new)
+        return tuple(found)
+
+    return _with_remedies(report, change) if making else report
 
 
 def with_files(report: Report, cluster: Cluster, here: str) -> Report:
@@ -297,6 +328,8 @@ def _needs_system(arguments: tuple[str, ...]) -> bool:
 
 
 def _arguments(arguments: tuple[str, ...], access: Access, own: tuple[str, ...]) -> tuple[str, ...]:
+    if arguments[:3] == ("symphony-doctor", "run", "--offline"):
+        return arguments
     if arguments[:2] == ("symphony-doctor", "run"):
         return (*arguments, *(access.nodes or access.every_server), *access.tls, *access.credentials)
     if arguments[:2] == ("symphony-doctor", "join"):
@@ -305,7 +338,10 @@ def _arguments(arguments: tuple[str, ...], access: Access, own: tuple[str, ...])
         return arguments
     # a command for one server alone names it already
     server = () if "--server" in arguments else access.server
-    options = (*server, *access.tls, *(access.credentials if _needs_system(arguments) else own))
+    return _with_options(arguments, (*server, *access.tls, *(access.credentials if _needs_system(arguments) else own)))
+
+
+def _with_options(arguments: tuple[str, ...], options: tuple[str, ...]) -> tuple[str, ...]:
     # what stands behind "--" is a name, whatever it looks like
     end = arguments.index("--") if "--" in arguments else len(arguments)
     return (*arguments[:end], *options, *arguments[end:])

@@ -50,6 +50,7 @@ ID003  preload-mismatch         critical  resolver_preload differs between nodes
 ID004  wizard-per-node          critical  The setup wizard ran separately on a node: its identity differs from the other nodes
 ID005  jwt-invalid              error     A JWT in a configuration file is damaged, of the wrong kind, or signed by an untrusted key
 ID006  jwt-expiry               error     The JWT of an operator, an account or the given credentials has expired, is not valid yet, or expires soon
+ID007  identity-rejected        critical  A node rejects a user that other nodes accept
 JS001  replicas-too-low         error     A stream on disk has too few replicas for the size of the cluster
 JS002  stream-dir-missing       error     A node has no files of a stream that it should store
 JS003  replica-unhealthy        error     A replica of a stream is offline, unreachable, far behind or missing
@@ -119,4 +120,4 @@ SV014  changes-not-applied      error     A server no longer applies changes to 
 UI001  ui-unhealthy             error     The UI port of an instance does not respond, or reports that the instance is degraded or not ready
 UI002  ui-origin-refused        warning   The nodes refuse browsers, because the address of the user interface is not allowed for WebSockets
 
-110 checks. Show one with: symphony-doctor checks explain CODE"""
+111 checks. Show one with: symphony-doctor checks explain CODE"""

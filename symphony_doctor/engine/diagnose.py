@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from symphony_doctor import __version__
 from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.mute import mute
@@ -22,6 +24,7 @@ _SOURCES: tuple[tuple[str, tuple[Kind, ...]], ...] = (
         "nats",
         (Kind.SERVER, Kind.ROUTES, Kind.JETSTREAM, Kind.META_GROUP, Kind.HEALTH, Kind.RESOLVER_ACCOUNTS),
     ),
+    ("account", (Kind.PING,)),
     ("info", (Kind.GREETING,)),
     ("logs", (Kind.LOG,)),
     ("http", (Kind.UI,)),
@@ -52,15 +55,27 @@ def diagnose(
         unseen=(*cluster.unseen, *_refused(cluster, [outcome.result for outcome in outcomes])),
         overview=overview_of(cluster),
         thresholds=_thresholds(rules, judging),
+        has_unread_config=any(
+            isinstance(each, Missing) and each.state not in {State.NOT_ASKED, State.ABSENT}
+            for node in cluster.nodes
+            for each in (node.nats_config, node.symphony_config)
+        ),
+        access=tuple(replace(each, account=_account_name(cluster, each.account)) for each in cluster.access),
     )
     return mute(report, rules, judging.mutes)
+
+
+def _account_name(cluster: Cluster, key: str) -> str:
+    account = cluster.account(key)
+    return account.name if account is not None and account.name else key[:8]
 
 
 def _refused(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[str, ...]:
     """Name the credentials that were refused, where no check that ran needed them: they were given to be used."""
     if any(gap.missing.reason in _REFUSALS for result in results for gap in result.gaps):
         return ()
-    found = (getattr(node, kind) for node in cluster.nodes for kind in dict(_SOURCES)["nats"])
+    found = [getattr(node, kind) for node in cluster.nodes for kind in dict(_SOURCES)["nats"]]
+    found += (each.failure for each in cluster.access)
     refused = [each for each in found if isinstance(each, Missing) and each.reason in _REFUSALS]
     return tuple(each.why for each in refused[:1])
 
@@ -88,7 +103,8 @@ def _coverage(node: Node) -> NodeCoverage:
     sources, missing = [], []
     for name, kinds in _SOURCES:
         evidence = [getattr(node, kind) for kind in kinds]
-        if any(isinstance(each, Seen) for each in evidence):
+        # an ordinary account sees routes, too
+        if any(isinstance(each, Seen) and (each.where != "STATZ" or each is node.ping) for each in evidence):
             sources.append(name)
         for each in evidence:
             if isinstance(each, Missing) and each.state not in {State.NOT_ASKED, State.ABSENT}:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe, log_traceback
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster
+from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind
 from symphony_doctor.model.evidence import EvidenceMissing, Missing, Reason, State
 from symphony_doctor.model.finding import Finding, Gap
 from symphony_doctor.model.report import CheckResult, Status
@@ -70,11 +70,11 @@ def run(
         strict=True,
     ):
         told = _Said((), (), said.text, said.seconds) if isinstance(said, Failure) else said
-        outcomes.append(Outcome(rule, _result(rule, told), told.findings))
+        outcomes.append(Outcome(rule, _result(rule, told, cluster), told.findings))
     return tuple(outcomes)
 
 
-def _result(rule: Check, said: _Said) -> CheckResult:
+def _result(rule: Check, said: _Said, cluster: Cluster) -> CheckResult:
     unproven = False
     if said.crash:
         status, reason = Status.CRASHED, said.crash
@@ -96,7 +96,20 @@ def _result(rule: Check, said: _Said) -> CheckResult:
         severity=rule.severity,
         explanation=rule.explanation,
         gaps=tuple(said.gaps),
+        passed_on=_passed_on(said.gaps, cluster) if status is Status.SKIPPED and not rule.compares else (),
+        is_applicable=status in {Status.FAILED, Status.CRASHED} or Kind.POD not in rule.needs or _has_pods(cluster),
     )
+
+
+def _passed_on(gaps: Iterable[Gap], cluster: Cluster) -> tuple[str, ...]:
+    lacking = {gap.node for gap in gaps}
+    return () if None in lacking else tuple(node.name for node in cluster.nodes if node.name not in lacking)
+
+
+def _has_pods(cluster: Cluster) -> bool:
+    """Tell whether nodes may run in containers. Those that were not read are taken to be like the others."""
+    read = [node.pod for node in cluster.nodes if node.directory is not None]
+    return not read or not all(isinstance(pod, Missing) and pod.reason is Reason.NO_CONTAINER for pod in read)
 
 
 def _reason(gaps: Iterable[Gap]) -> str:

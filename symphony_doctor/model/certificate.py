@@ -105,6 +105,16 @@ class CertificateFile(Struct, frozen=True):
     where: str
     holds_key: bool = False
     authorities: str = ""
+    key: str = ""
+    """``tls.key_file``, if the port asks its clients for a certificate"""
+
+
+class ClientTls(Struct, frozen=True):
+    """The files of a client port with TLS, by their paths on the node's host; ``key`` as in ``CertificateFile``."""
+
+    certificate: str
+    authorities: str
+    key: str
 
 
 def _covers(pattern: str, host: str) -> bool:

@@ -71,6 +71,8 @@ class Check(Struct, frozen=True):
     """a cluster that starts may show it for some minutes, and it passes by itself"""
     protects_data: bool = False
     """it warns of a loss of data: its findings stand above all others"""
+    compares: bool = False
+    """it needs all nodes: that it finds nothing on some of them proves nothing of these"""
 
     def __post_init__(self) -> None:
         """Look at every field that the engine and the reports rely on."""
@@ -109,6 +111,7 @@ def _fault(rule: Check) -> str | None:
         ("explained_by", rule.explained_by, Because),
         ("parameters", rule.parameters, Parameter),
         ("transient", (rule.transient,), bool),
+        ("compares", (rule.compares,), bool),
         ("protects_data", (rule.protects_data,), bool),
     )
     for what, values, expected in typed:

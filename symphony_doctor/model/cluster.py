@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import posixpath
 from bisect import bisect_left
 from enum import StrEnum
 
 from msgspec import Struct
 
+from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
@@ -20,6 +22,7 @@ from symphony_doctor.model.jetstream import (
     Stream,
     StreamConfig,
     StreamDirectory,
+    StreamListing,
     StreamState,
 )
 from symphony_doctor.model.kubernetes import Pod
@@ -113,11 +116,12 @@ class ConfiguredRoute(Struct, frozen=True):
 
 
 class HeldStream(Struct, frozen=True, gc=False):
-    """A stream that a node holds, by its server (``state``) or by its directory alone."""
+    """A stream that a node holds, by its server (``state``), by its directory, or only by the meta group's log."""
 
     account: str
     config: StreamConfig
     state: StreamState | None
+    is_assigned: bool = False
 
 
 class Node(Struct, frozen=True):
@@ -224,6 +228,17 @@ class Node(Struct, frozen=True):
         return f"/{place.split('/', 2 if scheme == 'k8s' else 1)[-1]}"
 
     @property
+    def working_directory(self) -> str | None:
+        """Return the directory that relative paths of nats.config count from, where it is known."""
+        block = self.nats_config.value.jetstream if isinstance(self.nats_config, Seen) else None
+        relative = posixpath.normpath(block.store_dir.value) if block and block.store_dir else ""
+        store = self.store.value.path if isinstance(self.store, Seen) else ""
+        if store.startswith("/") and store.endswith(end := f"/{relative}/jetstream"):
+            return store.removesuffix(end)
+        working = self.instance.value.working_directory if isinstance(self.instance, Seen) else ""
+        return working if working not in {"", "/"} else None
+
+    @property
     def peer_name(self) -> str:
         """Return the name that other servers know it by; a node known by its peers alone is named as they do."""
         return self.server_name.value if isinstance(self.server_name, Seen) else self.name
@@ -237,6 +252,11 @@ class Node(Struct, frozen=True):
     def is_down(self) -> bool:
         """Tell whether the node's server is known to be down: not the same as not known to be up."""
         return isinstance(self.running, Seen) and not self.running.value.up
+
+    @property
+    def has_process(self) -> bool:
+        """Tell whether the host of the node shows a process of its server."""
+        return isinstance(self.instance, Seen) and self.instance.value.is_running is True
 
     @property
     def loading(self) -> tuple[str, ...]:
@@ -272,6 +292,12 @@ class Cluster(Struct, frozen=True):
 
     unseen: tuple[str, ...] = ()
     """addresses that were asked for, do not answer and are of no node: why, in a sentence each"""
+
+    access: tuple[UsedAccess, ...] = ()
+    """how the state of the servers was obtained, the best means first"""
+
+    listings: tuple[StreamListing, ...] = ()
+    """streams that users of ordinary accounts have listed; they are in ``streams`` too"""
 
     def node(self, name: str) -> Node | None:
         """Return the node of that name."""

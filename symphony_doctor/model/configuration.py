@@ -6,7 +6,7 @@ import re
 
 from msgspec import Struct
 
-from symphony_doctor.model.certificate import CertificateFile, RouteTrust
+from symphony_doctor.model.certificate import CertificateFile, ClientTls, RouteTrust
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.identity import Flaw, Located, Preloaded, SeedReference, Token
 
@@ -76,6 +76,15 @@ class Listen(Struct, frozen=True):
     host: str | None
     port: int
     where: str
+
+
+class MonitoringListen(Struct, frozen=True):
+    """The HTTP monitoring port. ``host`` is ``None`` where all interfaces are meant."""
+
+    host: str | None
+    port: int
+    has_tls: bool
+    base_path: str
 
 
 class RouteAddress(Struct, frozen=True):
@@ -187,6 +196,9 @@ class NatsConfig(Struct, frozen=True):
     """as the server's ``config_digest``; empty where it is unknown, as with variables of the environment"""
     written_at: float | None = None
     """when the file was last written, in Unix seconds by the clock of its host"""
+    monitoring: MonitoringListen | None = None
+    client_tls: ClientTls | None = None
+    """``None`` without TLS, and where the certificate is in the file of its key"""
 
     def lacking(self, *keys: str) -> Missing | None:
         """Say why one of the settings is unknown, such as ``cluster.name``; ``None`` where all are known.

@@ -22,7 +22,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, STOPPED, Pod
 
 _CHANGES: Final = frozenset({"mv", "cp", "mkdir", "tar", "chown"})
-_READS: Final = frozenset({"ls", "df", "du", "find", "grep", "cat", "awk", "tr", "nc", "ping", "nats-server"})
+_READS: Final = frozenset({"ls", "df", "du", "find", "grep", "cat", "awk", "tr", "nc", "ping"})
 _FILES: Final = ("symphony.config", "nats.config")
 _WAIT: Final = "--timeout=4m"
 _STARTS: Final = frozenset({Operation.START, Operation.RESTART, Operation.REPLACE})

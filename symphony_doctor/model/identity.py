@@ -62,6 +62,10 @@ class Token(Struct, frozen=True):
     revocations: tuple[tuple[str, int], ...] = ()
     exports: tuple[str, ...] | None = None
     imports: tuple[tuple[str, str], ...] | None = None
+    scoped_keys: tuple[str, ...] = ()
+    """those of the ``signing_keys`` that dictate the permissions of their users"""
+    key_salt: str = ""
+    """the salt of the signing key that ``symphony-doctor credentials`` has added to an account"""
 
     def has_revoked(self, user: Token) -> bool:
         """Tell whether the account has revoked the JWT of one of its users."""

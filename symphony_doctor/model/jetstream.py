@@ -118,6 +118,8 @@ class Assignment(Struct, frozen=True):
     peers: tuple[str, ...]
     consumers: tuple[str, ...] = ()
     is_mirror: bool = False
+    config: StreamConfig | None = None
+    """only where the servers cannot be asked for it"""
 
 
 class MetaStore(Struct, frozen=True):
@@ -249,6 +251,17 @@ class StreamState(Struct, frozen=True, gc=False):
     api_level: int = 0
 
 
+class StreamListing(Struct, frozen=True):
+    """The streams of one account, as their leaders report them to a user of the account (STREAM.LIST).
+
+    ``unanswered`` are the names of the streams for which no leader responded.
+    """
+
+    account: str
+    streams: Evidence[tuple[StreamState, ...]]
+    unanswered: tuple[str, ...] = ()
+
+
 class Consumer(Struct, frozen=True, gc=False):
     """A consumer as its leader reports it (JSZ). Times in Unix seconds; ``active_at`` is its creation or last message.
 
@@ -353,6 +366,8 @@ class Stream(Struct, frozen=True, gc=False):
     leaders: tuple[str, ...]
     listed_by: frozenset[str]
     directories: frozenset[str]
+    assigned: frozenset[str] = frozenset()
+    """the nodes that have a replica by the log of the meta group, where their servers could not be asked"""
 
     @property
     def name(self) -> str:

@@ -677,12 +677,15 @@ class Prediction:
         """Tell whether a leader is followed: one whose peers are gone stays the leader for some seconds."""
         quorum = quorum_of(self._cluster)
         up = [node for node in self._cluster.nodes if node.name in quorum.members and not node.is_down]
-        return len(up) >= quorum.needed and any(
-            isinstance(node.jetstream, Seen)
-            and node.jetstream.value.meta is not None
-            and node.jetstream.value.meta.leader
-            for node in self._cluster.nodes
+        metas = (node.jetstream.value.meta for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
+        # only the meta leader lists the streams of an account
+        is_listed = any(
+            state.replicas
+            for each in self._cluster.listings
+            if isinstance(each.streams, Seen)
+            for state in each.streams.value
         )
+        return len(up) >= quorum.needed and (is_listed or any(meta is not None and meta.leader for meta in metas))
 
     def _live_assignments(self) -> dict[StreamKey, Assignment]:
         found: dict[StreamKey, Assignment] = {}

@@ -64,6 +64,11 @@ class Reason(StrEnum):
     CREDENTIALS_REFUSED = "credentials refused", State.DENIED, "{where} rejected the credentials ({name})"
     """The name is that of the credentials."""
 
+    IDENTITY_REFUSED = "identity refused", State.DENIED, "{where} rejected a user signed by a seed in {name}"
+    """The name is the file of the seed."""
+
+    NO_META_LEADER = "no meta leader", State.UNREACHABLE, "{where}: JetStream system temporarily unavailable"
+
     CREDENTIALS_EXPIRED = (
         "credentials expired",
         State.DENIED,
@@ -115,7 +120,7 @@ class Reason(StrEnum):
     LINK_NOT_FOLLOWED = (
         "link not followed",
         State.DENIED,
-        "{where} is behind a link to {detail}, which the doctor does not trust. Run it as the owner of the node",
+        "{where} is behind a link to {detail}, which is not trusted. Run the doctor as the node's owner",
     )
     """Other users can change the link, or the node's owner cannot read its target. The detail is the target."""
 
@@ -130,9 +135,8 @@ class Reason(StrEnum):
     ONLY_DATA = (
         "data directory without configuration",
         State.DENIED,
-        "{where} is the data directory of a node. Use --node with {detail}",
+        "{where} has data but no configuration. Use --node with the directory of symphony.config and nats.config",
     )
-    """The detail is the directory of the configuration, or a description of it."""
 
     NO_DIRECTORY_IN_PATH = (
         "part of the path is not a directory",
@@ -165,8 +169,8 @@ class Reason(StrEnum):
 
     INTERRUPTED = "interrupted", State.INTERRUPTED, "interrupted before it was read"
     OFFLINE = "offline", State.NOT_ASKED, "no network (--offline)"
-    NO_CREDENTIALS = "no credentials", State.NOT_ASKED, "no system-account credentials (--creds, --context)"
-    NO_DIRECTORY = "no directory given", State.NOT_ASKED, "no --node directory"
+    NO_CREDENTIALS = "no credentials", State.NOT_ASKED, "no access to the system account"
+    NO_DIRECTORY = "no directory given", State.NOT_ASKED, "its files were not read (--ssh, --node)"
     NOT_GIVEN = "not given", State.NOT_ASKED, "no {detail}"
     """The detail is what was not given, with its option."""
     NO_LOG = "no log", State.NOT_ASKED, "{detail}; use --log"

@@ -8,6 +8,7 @@ from enum import StrEnum
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.finding import Finding, Gap, Remedy, Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.overview import EMPTY, Overview
@@ -39,6 +40,10 @@ class CheckResult(Struct, frozen=True):
     """what `checks explain` says, for the formats that carry it along"""
     gaps: tuple[Gap, ...] = ()
     """the missing evidence that ``reason`` describes"""
+    passed_on: tuple[str, ...] = ()
+    """of a skipped check: the nodes on which it found no fault, if evidence was missing on the others only"""
+    is_applicable: bool = True
+    """false for a check of containers where the nodes run in none"""
 
 
 class ReportedFinding(Struct, frozen=True):
@@ -61,7 +66,7 @@ class ReportedFinding(Struct, frozen=True):
 
 
 class NodeCoverage(Struct, frozen=True):
-    """What a node was looked at by (``files``, ``nats``, ``info``, ``routes``), and what could not be had."""
+    """What a node was looked at by (such as ``files``, ``nats``, ``account``, ``info``), and what could not be had."""
 
     name: str
     sources: tuple[str, ...]
@@ -152,6 +157,17 @@ class Report(Struct, frozen=True):
 
     is_interrupted: bool = False
     """the gathering was ended before it was complete: what was not there by then is missing"""
+    has_unread_config: bool = False
+    """a configuration file that was asked for could not be read"""
+    access: tuple[UsedAccess, ...] = ()
+    """how the state of the servers was obtained, with the names of accounts in place of their keys"""
+    next_command: tuple[str, ...] = ()
+    """the arguments of the command that would see what this run could not"""
+
+    @property
+    def applicable(self) -> tuple[CheckResult, ...]:
+        """Return the results that count in a report for people."""
+        return tuple(result for result in self.results if result.is_applicable)
 
     @property
     def roots(self) -> tuple[ReportedFinding, ...]:
@@ -173,7 +189,7 @@ class Report(Struct, frozen=True):
     @property
     def is_partial(self) -> bool:
         """Tell whether a node is known by its name or its greeting alone: there may be more nodes, and faults."""
-        return not self.nodes or any(not {"files", "nats"} & set(node.sources) for node in self.nodes)
+        return not self.nodes or any(not {"files", "nats", "account"} & set(node.sources) for node in self.nodes)
 
     @property
     def is_healthy(self) -> bool:

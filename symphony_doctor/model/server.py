@@ -35,6 +35,8 @@ class RouteGreeting(Struct, frozen=True):
     server_id: str
     cluster: str
     tls: bool = False
+    connect_urls: tuple[str, ...] = ()
+    """the client addresses of this server"""
 
 
 class Listener(Struct, frozen=True):

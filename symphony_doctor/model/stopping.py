@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
 
+from symphony_doctor.model.access import Means
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Seen
@@ -73,9 +74,13 @@ def stopping(cluster: Cluster, names: Iterable[str]) -> Stopping:
     members = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members}
     unavailable, weakened, mirrors = [], 0, 0
     for stream in cluster.streams:
-        if stream.state is None or not stream.by_leader:
+        if stream.state is not None and stream.by_leader:
+            left, size = _left(stream.state, staying), len(stream.state.replicas) + 1
+        elif stream.assigned:
+            # at best, if all of its replicas are in sync
+            left, size = len(stream.assigned.difference(nodes)), stream.config.num_replicas
+        else:
             continue
-        left, size = _left(stream.state, staying), len(stream.state.replicas) + 1
         if stream.config.mirror is not None and left < size // 2 + 1:
             mirrors += 1
         elif left < size // 2 + 1:
@@ -92,7 +97,7 @@ def stopping(cluster: Cluster, names: Iterable[str]) -> Stopping:
         mirrors=mirrors,
         consumers=tuple(sorted(_weak_consumers(cluster, staying))),
         losses=forecast.losses,
-        unknown=(*_unknown(cluster), *((name, missing.why) for name, missing in forecast.unknown)),
+        unknown=(*_unknown(cluster, nodes), *((name, missing.why) for name, missing in forecast.unknown)),
         down=tuple(node.name for node in cluster.nodes if node.is_down and node.name in nodes),
         unstartable=tuple(
             node.name for node in cluster.nodes if node.is_up and node.name in nodes and cannot_start(node)
@@ -107,6 +112,11 @@ def _left(state: StreamState, staying: set[str]) -> int:
     return replicas + (state.leader in staying)
 
 
+def _is_listed(cluster: Cluster) -> bool:
+    """Tell whether the meta leader has listed the streams of an account, so that the meta group is known to work."""
+    return any(isinstance(each.streams, Seen) for each in cluster.listings)
+
+
 def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
     """Yield the consumers with a replica that is not heard on another server than those that would stop."""
     stopping_servers = {node.peer_name for node in cluster.nodes if node.is_up} - staying
@@ -116,8 +126,23 @@ def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
                 yield f"{each.stream} > {each.name}"
 
 
-def _unknown(cluster: Cluster) -> Iterator[tuple[str, str]]:
+def _unknown(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
     """Yield the nodes whose streams are not known, and the streams that no server reports as their leader."""
+    if any(each.means is Means.META_LOG for each in cluster.access) and _is_listed(cluster):
+        # all streams are known, but the replicas only of those whose owner has listed them
+        unseen = sum(
+            not each.by_leader and each.config.mirror is None and not each.assigned.isdisjoint(names)
+            for each in cluster.streams
+        )
+        if unseen:
+            yield (
+                "",
+                (
+                    f"whether the replicas of {unseen} of {len(cluster.streams)} streams are in sync. Use --creds with "
+                    "credentials of their owners, or run `symphony-doctor credentials` once"
+                ),
+            )
+        return
     for node in cluster.nodes:
         if not node.is_down and isinstance(node.jetstream, Missing):
             yield node.name, node.jetstream.why

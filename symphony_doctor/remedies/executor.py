@@ -337,6 +337,7 @@ class Executor(Struct, frozen=True):
             mark=number,
             seconds=self.seconds,
             remote=self.reach.remote.values(),
+            resolvers=self.reach.resolvers,
             shells=self.reach.shells,
             diagnose=diagnose,
             join=self.join,

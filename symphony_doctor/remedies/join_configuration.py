@@ -63,13 +63,13 @@ class NodeFiles(Struct, frozen=True):
     def store(self) -> str:
         """Return the path of its store_dir."""
         block = self.config.jetstream if self.config else None
-        return self.shell.path(block.store_dir.value if block and block.store_dir else "storage")
+        return self.shell.data_path(block.store_dir.value if block and block.store_dir else "storage")
 
     @property
     def accounts(self) -> str:
         """Return the path of its resolver directory."""
         block = self.config.resolver if self.config else None
-        return self.shell.path(block.directory.value if block and block.directory else "accounts")
+        return self.shell.data_path(block.directory.value if block and block.directory else "accounts")
 
 
 class PlannedNode(Struct, frozen=True):

@@ -30,7 +30,6 @@ from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.remedies.access import Login
 from symphony_doctor.remedies.account_logins import AccountLogins
 from symphony_doctor.remedies.adoption import (
     AdoptionFailed,
@@ -54,7 +53,7 @@ from symphony_doctor.remedies.join_record import JoinRecord, Kept, Phase, Record
 from symphony_doctor.remedies.step_io import Endpoint, connect
 from symphony_doctor.remedies.stream_backup import back_up, restore
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.nats.credentials import Credentials, Tls, by_account
+from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.info import greet
 
 SETTLED: Final = 35.0
@@ -105,9 +104,9 @@ class JoinAccess(Struct, frozen=True):
     seconds: float = 5.0
 
     @property
-    def login(self) -> Login:
+    def login(self) -> Credentials:
         """Return the user of the system account."""
-        return Login(next(iter(by_account([self.system])), ""), self.system)
+        return self.system
 
 
 async def find_endpoint(client: str, access: JoinAccess) -> tuple[Endpoint, str] | Missing:
@@ -116,7 +115,7 @@ async def find_endpoint(client: str, access: JoinAccess) -> tuple[Endpoint, str]
     found = (await greet(host.strip("[]"), int(port), Deadline.after(access.seconds))).greeting
     if isinstance(found, Missing):
         return found
-    tls = access.tls.context() if found.value.tls_required else None
+    tls = access.tls.context(client) if found.value.tls_required else None
     return Endpoint(client, tls, found.value.tls_first), found.value.server_name
 
 

@@ -106,6 +106,10 @@ class NodeShell(Struct, frozen=True):
         """Return a path that counts from the node's directory."""
         return os.path.normpath(os.path.join(self.directory, relative))  # noqa: PTH118 - of another host
 
+    def data_path(self, relative: str) -> str:
+        """Return a path that nats.config names: it counts from the working directory of the server."""
+        return self.path(os.path.join(self.place.working_directory or "", relative))  # noqa: PTH118 - of another host
+
     def service_command(self, action: str) -> str:
         """Return the command line that starts or stops the node."""
         values = {"{action}": action, "{node}": shlex.quote(self.name), "{directory}": shlex.quote(self.directory)}

@@ -6,7 +6,6 @@ A step gets them for itself alone, with one login and the directories of the nod
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
 import json
 import logging
@@ -23,16 +22,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
 
-from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.report import Report
 from symphony_doctor.remedies import files
-from symphony_doctor.remedies.access import Login
 from symphony_doctor.remedies.join_configuration import plan_nodes, read_nodes
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.sources.deadline import Deadline, describe_connection_error, format_address
-from symphony_doctor.sources.nats.credentials import sign_in
+from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.port_forward import forward_ports
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.host import split_location
@@ -64,8 +61,8 @@ class StepIO:
     """The hands of one step (see ``model.action.Hands``).
 
     ``record`` writes to the journal what is replaced; ``copy`` keeps a file beside the journal;
-    ``folders`` and the directories of the ``remote`` nodes are the only ones in which files are changed; ``mark`` ends
-    the names of kept files. ``shells`` are the nodes that may be stopped, and ``diagnose`` looks at the cluster anew.
+    files are changed only in ``folders``, ``resolvers`` and the directories of the ``remote`` nodes; ``mark`` ends the
+    names of kept files. ``shells`` are the nodes that may be stopped, and ``diagnose`` looks at the cluster anew.
     """
 
     def __init__(
@@ -78,6 +75,7 @@ class StepIO:
         mark: str,
         seconds: float,
         remote: Iterable[NodeShell] = (),
+        resolvers: Collection[str] = (),
         shells: Mapping[str, NodeShell] | None = None,
         diagnose: Callable[[], Awaitable[Report]] | None = None,
         join: Callable[[Sequence[NodeShell]], Awaitable[str]] | None = None,
@@ -85,7 +83,9 @@ class StepIO:
         self._client = client
         self._record = record
         self._copy = copy
-        self._folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
+        own = (Path(each) for each in resolvers if not split_location(each)[0])
+        self._folders = tuple(Path(os.path.realpath(folder)) for folder in (*folders, *own))
+        self._resolvers = resolvers
         self._mark = mark
         self._seconds = seconds
         self._begun = False
@@ -260,7 +260,8 @@ class StepIO:
         inside = PurePosixPath(posixpath.normpath(path))
         for shell in self._remote:
             place = shell.place
-            if place.host is not None and place.host.url == host and inside.is_relative_to(place.directory):
+            is_own = inside.is_relative_to(place.directory) or f"{host}{inside.parent}" in self._resolvers
+            if place.host is not None and place.host.url == host and is_own:
                 return shell
         raise RepairRefused(f"{location} is not in the directory of a node that was given")
 
@@ -288,7 +289,7 @@ def _asked_to_stop() -> bool:
 
 
 @contextlib.asynccontextmanager
-async def connect(endpoints: Iterable[Endpoint], login: Login, seconds: float) -> AsyncIterator[Client]:
+async def connect(endpoints: Iterable[Endpoint], login: Credentials, seconds: float) -> AsyncIterator[Client]:
     """Connect to the first server that lets us in. Raises ``RepairRefused`` where none does."""
     tried: list[str] = []
     for endpoint in endpoints:
@@ -321,31 +322,25 @@ async def _reachable(endpoint: Endpoint, seconds: float, stack: contextlib.Async
     return found if isinstance(found, Missing) else replace(endpoint, address=format_address(*found[0][1:]))
 
 
-def _options(endpoint: Endpoint, login: Login, seconds: float) -> dict[str, Any]:
+def _options(endpoint: Endpoint, login: Credentials, seconds: float) -> dict[str, Any]:
     options: dict[str, Any] = {
         "servers": [f"{'tls' if endpoint.tls else 'nats'}://{endpoint.address}"],
         "name": "symphony-doctor repair",
         "allow_reconnect": False,
         "max_reconnect_attempts": 0,
         "connect_timeout": max(1, int(seconds)),
-        "inbox_prefix": login.inbox.encode(),
+        "inbox_prefix": (login.inbox_prefix or "_INBOX").encode(),
         "error_cb": _ignore,
     }
     if endpoint.tls is not None:
         options["tls"] = endpoint.tls
         options["tls_handshake_first"] = endpoint.tls_first
-    if login.credentials is not None and login.credentials.creds_file is not None:
-        options |= sign_in(login.credentials.creds_file, login.credentials.claims)
-    else:
-        jwt, seed = login.jwt, login.seed
-        options["user_jwt_cb"] = lambda: bytearray(jwt.encode())
-        options["signature_cb"] = lambda nonce: base64.b64encode(nkey.sign(seed, nonce.encode()))
-    return options
+    return options | sign_in(login)
 
 
-async def _check_account(client: Client, login: Login) -> None:
+async def _check_account(client: Client, login: Credentials) -> None:
     """See that the credentials given are of the account that their file says; a made user may not ask."""
-    if login.credentials is None:
+    if login.made is not None:
         return
     reply = await client.request("$SYS.REQ.USER.INFO", b"", timeout=60)
     account = (json.loads(reply.data).get("data") or {}).get("account")

@@ -13,18 +13,13 @@ from nats.aio.client import Client
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.keys import operator_keys, system_account
 from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.access import (
-    Login,
-    RepairAccess,
-    log_in,
-    missing_credentials,
-    operator_keys,
-    system_account,
-)
+from symphony_doctor.remedies.access import RepairAccess, log_in, missing_credentials
 from symphony_doctor.remedies.account_logins import AccountLogins
 from symphony_doctor.remedies.journal import Entry, Journal, last_of_each
 from symphony_doctor.remedies.step_io import Endpoint, connect
+from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.temporary-key"
 _SUBJECTS: Final = ("$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP", "$SYS.REQ.CLAIMS.UPDATE")
@@ -43,7 +38,9 @@ class TemporaryKeys(Struct, frozen=True):
     name: str
 
     @asynccontextmanager
-    async def log_in(self, access: Access, cluster: Cluster, endpoints: Iterable[Endpoint]) -> AsyncIterator[Login]:
+    async def log_in(
+        self, access: Access, cluster: Cluster, endpoints: Iterable[Endpoint]
+    ) -> AsyncIterator[Credentials]:
         """Return a user of an account, whose JWT has a temporary signing key until the end of the block."""
         every, servers = list(endpoints), sum(node.is_up for node in cluster.nodes)
         added: list[str] = []
@@ -105,7 +102,7 @@ class TemporaryKeys(Struct, frozen=True):
                 f"account {account} still has the temporary signing key {public}: {why}. The next repair removes it"
             )
 
-    async def _system(self, cluster: Cluster) -> Login:
+    async def _system(self, cluster: Cluster) -> Credentials:
         return await log_in(Access(system_account(cluster) or "", _SUBJECTS), self.reach, cluster, time.time())
 
     async def _logins(self, cluster: Cluster, note: Callable[[str, str], None]) -> AccountLogins:

@@ -8,8 +8,11 @@ from datetime import UTC, datetime
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import Severity, join_names
+from symphony_doctor.model.overview import NodeState
 from symphony_doctor.model.reason import Reason, sentence
 from symphony_doctor.model.report import (
     CheckResult,
@@ -20,9 +23,10 @@ from symphony_doctor.model.report import (
     ReportedFinding,
     Status,
 )
+from symphony_doctor.reports._coverage import access_words, counts
 from symphony_doctor.reports._problems import Problem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, one_line, plural
-from symphony_doctor.reports.areas import checked_nodes, down_nodes, is_optional, is_skipped_for, main_reason
+from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
 
 
@@ -90,7 +94,7 @@ def threshold_words(report: Report) -> Iterator[str]:
 _SOURCES: Final = {"files": "files", "nats": "NATS", "info": "INFO"}
 """The sources that every node can be looked at by, and what they are called."""
 
-_LABELS: Final = {**_SOURCES, "http": "HTTP"}
+_LABELS: Final = {**_SOURCES, "http": "HTTP", "account": "STATZ"}
 """The UI ports are named where they answered; that they did not is said by the rule about them."""
 
 _OUTCOMES: Final = {
@@ -117,6 +121,8 @@ class Verdict(Struct, frozen=True):
     proven: bool
     has_skipped: bool = False
     """it counts skipped checks, which a verbose report lists"""
+    more: str = ""
+    """a sentence that ends with the command that would see the rest"""
 
 
 def heading(report: Report) -> str:
@@ -137,6 +143,22 @@ def made_by(report: Report) -> str:
 
 def verdict(report: Report) -> Verdict:
     """Judge the run: never healthier than what was proven."""
+    judged = _verdict(report)
+    return (
+        replace(judged, more=f"To see the rest: {shell_line(*report.next_command)}") if report.next_command else judged
+    )
+
+
+def _seen_from(report: Report) -> list[str]:
+    """Return the nodes whose files were read, if all that was asked for is there and every node responds."""
+    is_up = all(node.state is NodeState.UP for node in report.overview.nodes)
+    is_flawed = report.is_interrupted or report.problems or report.results_of(Status.CRASHED)
+    if not is_up or is_flawed or report.is_unproven or report.is_partial or any(node.missing for node in report.nodes):
+        return []
+    return [node.name for node in report.nodes if "files" in node.sources]
+
+
+def _verdict(report: Report) -> Verdict:
     problems = [item for item in problems_of(report, verbose=True) if not item.is_note]
     severity = max((item.severity for item in report.findings), default=None)
     doubts = _doubts(report)
@@ -145,7 +167,7 @@ def verdict(report: Report) -> Verdict:
     if problems:
         found = f"{_problem_words(problems, report)}{muted_words(report)}"
         return Verdict(". ".join([found, *doubts]), severity, proven=False, has_skipped=has_skipped)
-    passed = len(report.results_of(Status.PASSED))
+    passed = sum(result.status is Status.PASSED for result in report.applicable)
     is_read = any(node.sources for node in report.nodes)
     if not is_read or not report.results:
         lack = "No check ran" if is_read else "Could not connect to any node"
@@ -156,14 +178,19 @@ def verdict(report: Report) -> Verdict:
         worst = max(item.severity for item in left)
         return Verdict(". ".join([still, *doubts]), worst, proven=False, has_skipped=has_skipped)
     checks = f"{plural(passed, 'check')} passed"
-    if doubts:
-        return Verdict(
-            ". ".join([f"No problem found, but not everything was checked: {checks}{muted_words(report)}", *doubts]),
-            severity,
-            proven=False,
-            has_skipped=has_skipped,
-        )
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
+    if doubts and (read := _seen_from(report)):
+        where = f"from {listing(read, 3)}" if len(read) < len(report.nodes) else "without the system account"
+        text = f"Healthy as seen {where}: {counts(report.applicable, 'check')}{notes}{muted_words(report)}"
+        return Verdict(text, severity, proven=True, has_skipped=True)
+    if doubts:
+        # a node whose configuration is unknown may be down
+        start = "No problem found, but not everything was checked"
+        start = "The diagnosis is incomplete" if report.has_unread_config else start
+        if (rest := counts(_needed(report), "check")) in doubts:
+            checks, doubts = counts(report.applicable, "check"), [each for each in doubts if each != rest]
+        text = ". ".join([f"{start}: {checks}{muted_words(report)}", *doubts])
+        return Verdict(text, severity, proven=False, has_skipped=has_skipped)
     skipped = f", {idle} skipped" if idle else ""
     return Verdict(
         f"Healthy: {checks}{skipped}{notes}{muted_words(report)}", severity, proven=True, has_skipped=idle > 0
@@ -175,12 +202,13 @@ def access_problems(report: Report) -> tuple[str, ...]:
     nodes: dict[str, list[str]] = {}
     # credentials that one node accepts are good: that another one rejects them is a fault of the cluster
     is_accepted = any("nats" in node.sources for node in report.nodes)
+    is_accepted |= any(area_of(each.code) == "Identity" for each in report.findings)
     for gap in (gap for result in report.results for gap in result.gaps):
         missing = gap.missing
         if missing.reason in _ACCESS and gap.node is not None:
-            if is_accepted and missing.reason in {Reason.CREDENTIALS_REFUSED, Reason.NOT_SYSTEM_ACCOUNT}:
+            if is_accepted and missing.reason in {*_REJECTED, Reason.NOT_SYSTEM_ACCOUNT}:
                 continue
-            where = "" if missing.reason is Reason.CREDENTIALS_REFUSED else missing.where
+            where = "" if missing.reason in _REJECTED else missing.where
             text = f"{sentence(missing.reason, where, missing.detail, missing.name)}{_ACCESS[missing.reason]}"
             named = nodes.setdefault(text, [])
             if gap.node not in named:
@@ -191,19 +219,27 @@ def access_problems(report: Report) -> tuple[str, ...]:
             f"{f'All {every} nodes' if len(named) == every > 1 else listing(named)}: {one_line(text)}"
             for text, named in nodes.items()
         ),
-        *_unreachable(report),
+        *_unreachable(report, {name for named in nodes.values() for name in named}),
     )
 
 
-def _unreachable(report: Report) -> Iterator[str]:
-    """Yield why nodes could not be read at all, but for those that a finding calls down."""
-    down = down_nodes(report)
+def _unreachable(report: Report, reported: set[str]) -> Iterator[str]:
+    """Yield why no file of a node could be read, or nothing at all, but for nodes that a finding calls down."""
+    known = down_nodes(report) | reported
     for node in report.nodes:
-        if not node.sources and node.missing and node.name not in down:
-            yield one_line(node.missing[0].partition(": ")[2] or node.missing[0])
+        source, _, why = node.missing[0].partition(": ") if node.missing else ("", "", "")
+        if (
+            source
+            and node.name not in known
+            and (not node.sources or (source == "files" and source not in node.sources))
+        ):
+            yield one_line(why or source)
 
+
+_REJECTED: Final = frozenset({Reason.CREDENTIALS_REFUSED, Reason.IDENTITY_REFUSED})
 
 _ACCESS: Final = {
+    Reason.IDENTITY_REFUSED: ". Use credentials of the system account (--creds FILE)",
     Reason.CREDENTIALS_REFUSED: ". Use credentials of the system account (--creds FILE)",
     Reason.NOT_SYSTEM_ACCOUNT: "",
     Reason.PERMISSION_DENIED: "",
@@ -221,7 +257,8 @@ def one_line_verdict(report: Report) -> str:
     name = one_line(report.cluster_name) or "unnamed cluster"
     first = next((item for item in problems_of(report, verbose=True) if not item.is_note), None)
     about = f" - {first.code} {first.title}" if first else ""
-    return f"{name} ({plural(len(report.nodes), 'node')}): {judged.text}{about}"
+    more = f". {judged.more}" if judged.more and not first else ""
+    return f"{name} ({plural(len(report.nodes), 'node')}): {judged.text}{about}{more}"
 
 
 def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
@@ -240,6 +277,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
         *_became(report),
         *(Line(each.label, each.text, each.loud) for each in mute_lines(report)),
         *(Line("Threshold", text) for text in threshold_words(report)),
+        *([Line("Access", words)] if (words := access_words(report)) else ()),
         Line("Read", _looked_at(report)),
         *_not_looked_at(report),
         *(Line("Unavailable", one_line(why), loud=True) for why in report.unseen),
@@ -253,7 +291,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
 
 def notices(report: Report) -> tuple[Line, ...]:
     """Return what an operator must know besides the findings: crashes, unusable input, changes, ended mutes."""
-    skipped = {"Read", "Not read", "Skipped", "Incomplete", "Optional", "Muted", "Mute unused", "Masked"}
+    skipped = {"Access", "Read", "Not read", "Skipped", "Incomplete", "Optional", "Muted", "Mute unused", "Masked"}
     nodes = {node.name for node in report.nodes if node.missing}
     return tuple(
         line
@@ -300,14 +338,14 @@ def _became(report: Report) -> Iterator[Line]:
 def _needed(report: Report) -> tuple[CheckResult, ...]:
     """Return the skipped checks that are not optional."""
     optional = {result.code for result in _not_given(report)}
-    return tuple(result for result in report.results_of(Status.SKIPPED) if result.code not in optional)
+    return tuple(each for each in report.applicable if each.status is Status.SKIPPED and each.code not in optional)
 
 
 def _not_given(report: Report) -> tuple[CheckResult, ...]:
     """Return the rules about what nobody gave, such as a load balancer, where all nodes were looked at in every way."""
     if any(not {"files", "nats"} <= set(node.sources) for node in report.nodes):
         return ()
-    return tuple(result for result in report.results_of(Status.SKIPPED) if not result.unproven)
+    return tuple(each for each in report.applicable if each.status is Status.SKIPPED and not each.unproven)
 
 
 def _problem_words(problems: list[Problem], report: Report) -> str:
@@ -344,11 +382,18 @@ def _skipped_words(report: Report, skipped: tuple[CheckResult, ...]) -> str:
     count = f"{plural(len(skipped), 'check')} skipped"
     down = down_nodes(report)
     needed = [result for result in skipped if not is_optional(result)]
+    is_explained = bool(report.next_command or access_problems(report))
+    if (
+        is_explained
+        and any(result.passed_on for result in skipped)
+        and not all(is_skipped_for(each, down) for each in needed)
+    ):
+        return counts(skipped, "check")
     if needed and all(is_skipped_for(result, down) for result in needed):
         return f"{count} because {listing(sorted(down), 3)} {'is' if len(down) == 1 else 'are'} down"
     if access_problems(report) or not any(result.gaps for result in needed):
         return count
-    in_part = [result for result in needed if checked_nodes(report, result)]
+    in_part = [result for result in needed if result.passed_on]
     if 2 * len(in_part) > len(skipped):
         nodes = Counter(tuple(dict.fromkeys(gap.node or "" for gap in result.gaps)) for result in in_part)
         lacking, _ = nodes.most_common(1)[0]

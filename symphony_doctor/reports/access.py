@@ -10,22 +10,23 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
 from symphony_doctor.model.evidence import Evidence, Missing, State
 from symphony_doctor.model.report import Report, Status
+from symphony_doctor.reports._coverage import access_words
 from symphony_doctor.reports._words import ascii_only, one_line, plural
 
 _ROWS: Final[tuple[tuple[str, tuple[Kind, ...], str], ...]] = (
     (
         "files",
         (Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG, Kind.ACCOUNT_FILES, Kind.STREAM_DIRECTORIES, Kind.STORE),
-        "--node DIR",
+        "--ssh or --node DIR",
     ),
-    ("log", (Kind.LOG,), "--log NAME=FILE"),
+    ("log", (Kind.LOG,), "--ssh or --log NAME=FILE"),
     ("INFO", (Kind.GREETING,), "--server URL or --node DIR"),
     (
         "NATS",
         (Kind.SERVER, Kind.ROUTES, Kind.JETSTREAM, Kind.META_GROUP, Kind.HEALTH, Kind.RESOLVER_ACCOUNTS),
-        "--creds FILE or --context NAME with system-account credentials",
+        "`symphony-doctor credentials`, or --creds FILE of the system account",
     ),
-    ("HTTP", (Kind.UI,), "--node DIR with symphony.config, on a machine with access to the UI port"),
+    ("HTTP", (Kind.UI,), "--ssh or --node DIR, on a machine with access to the UI port"),
 )
 """A row of the table, the kinds of evidence in it, and what gives them."""
 
@@ -42,13 +43,15 @@ _UNASKED: Final = frozenset({State.NOT_ASKED})
 def access_page(cluster: Cluster, report: Report, checks: tuple[Check, ...], *, width: int = 80) -> str:
     """Return the page as plain text: a table of nodes by sources, what is missing and why, the rules that are blind."""
     columns = max(width, _NARROWEST)
-    lines = [_heading(cluster), "", *_table(cluster), *_reasons(cluster, columns)]
-    blind = {result.code for result in report.results_of(Status.SKIPPED)}
-    seeing = len(report.results) - len(blind)
-    lines += ["", f"{seeing} of {plural(len(report.results), 'check')} can run"]
+    means = _wrapped(f"Access: {words}", columns, 0) if (words := access_words(report)) else ()
+    lines = [_heading(cluster), *means, "", *_table(cluster), *_reasons(cluster, columns)]
+    blind = {result.code for result in report.applicable if result.status is Status.SKIPPED}
+    seeing, partly = len(report.applicable) - len(blind), sum(bool(each.passed_on) for each in report.applicable)
+    some = f", and {partly} more on some nodes" if partly else ""
+    lines += ["", f"{seeing} of {plural(len(report.applicable), 'check')} can run{some}"]
     for hint, codes in _blind(cluster, [check for check in checks if check.code in blind]):
         lines += _wrapped(f"skipped: {' '.join(codes)}", columns, 2)
-        lines += _wrapped(f"use {hint}" if hint.startswith(("-", "a ")) else hint, columns, 4)
+        lines += _wrapped(f"use {hint}" if hint.startswith(("-", "a ", "`")) else hint, columns, 4)
     return ascii_only("\n".join(lines)) + "\n"
 
 

@@ -15,6 +15,7 @@ from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import CopyState, NodeState, Overview, Placement
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
+from symphony_doctor.reports._coverage import counts
 from symphony_doctor.reports._words import listing, one_line, plural
 
 AREAS: Final = {
@@ -40,7 +41,7 @@ class State(StrEnum):
     WARNING = "warning"
     FAILED = "failed"
     SKIPPED = "skipped"
-    """At least one check that the operator asked for did not run, and no other one found anything."""
+    """Evidence could not be read, or half of the checks ran on no node; no check found anything."""
 
 
 class Area(Struct, frozen=True):
@@ -49,12 +50,14 @@ class Area(Struct, frozen=True):
     name: str
     state: State
     text: str
+    is_optional: bool = False
+    """all of its checks need something that was not given"""
 
 
 def areas_of(report: Report) -> tuple[Area, ...]:
     """Return the areas whose checks were selected."""
     results: dict[str, list[CheckResult]] = {name: [] for name in (*AREAS, OTHER)}
-    for result in report.results:
+    for result in report.applicable:
         results[area_of(result.code)].append(result)
     findings: dict[str, list[ReportedFinding]] = {name: [] for name in results}
     for found in report.findings:
@@ -101,31 +104,16 @@ def _area(
         return Area(name, State.FAILED, f"{plural(len(crashed), 'check')} crashed")
     skipped = [result for result in results if result.status is Status.SKIPPED]
     lacking = [result for result in skipped if not (is_optional(result) or is_skipped_for(result, down))]
-    if only := _checked_in_part(report, lacking, len(results)):
-        return Area(name, State.SKIPPED, only)
+    if any(result.passed_on for result in lacking):
+        counted = [result for result in results if result.status is Status.PASSED] + lacking
+        left = [result for result in lacking if not result.passed_on]
+        is_seen = 2 * len(left) < len(results) and not any(result.unproven for result in lacking)
+        return Area(name, State.PASSED if is_seen else State.SKIPPED, counts(counted))
     if len(skipped) == len(results):
-        return Area(name, State.SKIPPED, f"skipped: {main_reason(skipped)}")
+        return Area(name, State.SKIPPED, f"skipped: {main_reason(skipped)}", all(map(is_optional, skipped)))
     if lacking:
         return Area(name, State.SKIPPED, f"{len(lacking)} of {len(results)} checks skipped: {main_reason(lacking)}")
     return Area(name, State.PASSED, "")
-
-
-def checked_nodes(report: Report, result: CheckResult) -> tuple[str, ...]:
-    """Return the nodes on which a skipped check found no fault: evidence was missing on others only."""
-    lacking = {gap.node for gap in result.gaps}
-    if not lacking or None in lacking:
-        return ()
-    return tuple(node.name for node in report.nodes if node.name not in lacking)
-
-
-def _checked_in_part(report: Report, skipped: list[CheckResult], count: int) -> str:
-    """Say which nodes most of an area's ``count`` checks looked at, and why not at the others."""
-    in_part = {result.code: nodes for result in skipped if (nodes := checked_nodes(report, result))}
-    if 2 * len(in_part) <= count:
-        return ""
-    nodes, _ = Counter(in_part.values()).most_common(1)[0]
-    reason = main_reason(result for result in skipped if in_part.get(result.code) == nodes)
-    return f"only {listing(nodes, 3)} checked; others: {reason}"
 
 
 def main_reason(skipped: Iterable[CheckResult]) -> str:

@@ -9,6 +9,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 from msgspec import Struct, field
 
+from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity, Subject
 from symphony_doctor.model.report import (
     BaselineChanges,
@@ -148,6 +149,16 @@ class CheckV1(Struct, frozen=True):
     reason: str
     duration_ms: float
     unproven: bool
+    passed_on: list[str] = field(default_factory=list)
+    applicable: bool = True
+
+
+class AccessV1(Struct, frozen=True):
+    """A means by which the state of the servers was obtained."""
+
+    means: str
+    source: str
+    account: str
 
 
 class SubjectV1(Struct, frozen=True):
@@ -228,6 +239,8 @@ class ReportV1(Struct, frozen=True):
     mutes: list[MuteV1] = field(default_factory=list)
     thresholds: list[ThresholdV1] = field(default_factory=list)
     interrupted: bool = False
+    access: list[AccessV1] = field(default_factory=list)
+    next_command: str | None = None
 
 
 def to_json(report: Report) -> str:
@@ -273,6 +286,12 @@ def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
         mutes=[mute_v1(muting) for muting in report.mutes],
         thresholds=[threshold_v1(judged) for judged in report.thresholds],
         interrupted=report.is_interrupted,
+        access=[
+            AccessV1(each.means.value, writable(each.source), writable(each.account))
+            for each in report.access
+            if each.failure is None
+        ],
+        next_command=writable(shell_line(*report.next_command)) if report.next_command else None,
     )
 
 
@@ -311,6 +330,8 @@ def _check(result: CheckResult) -> CheckV1:
         reason=writable(result.reason),
         duration_ms=result.duration_ms,
         unproven=result.unproven,
+        passed_on=writable_all(result.passed_on),
+        applicable=result.is_applicable,
     )
 
 

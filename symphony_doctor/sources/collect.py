@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from msgspec.structs import replace
@@ -17,12 +17,14 @@ from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources import load_balancer
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
 from symphony_doctor.sources.discovery.container import address_map_of
-from symphony_doctor.sources.files.file_system import LOCAL
+from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 from symphony_doctor.sources.files.read_progress import with_read_progress
 from symphony_doctor.sources.logs.nodes import with_logs, without_logs
+from symphony_doctor.sources.nats.own_users import Signers, find_signers
 from symphony_doctor.sources.network import query_network
 from symphony_doctor.sources.node import store_state
 from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
+from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node_environment import LocalServers, server_environment
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import (
@@ -142,10 +144,12 @@ async def collect(
         )
         for each in files
     ]
-    files = await store_state.with_unused(files, {each.place: hosts.files(each) for each in nodes}, deadline)
+    systems = {each.place: hosts.files(each) for each in nodes}
+    files = await store_state.with_unused(files, systems, deadline)
     rest: list[Observation] = [*given, *balancers, *_claims(request)]
     if not request.network:
-        return [*await _with_states(files, nodes, hosts, request), *rest]
+        return [*await _with_states(files, systems, request, None), *rest]
+    signers = await find_signers(files, systems, Deadline.after(seconds)) if request.uses_seeds else Signers()
     pacer = Pacer(is_gentle=request.is_gentle)
     reading = Reading(
         read_token, read_config, fingerprint, request.record, request.control, pacer, request.session, request.earlier
@@ -153,12 +157,13 @@ async def collect(
     if any(map(_is_pod, nodes)):
         from symphony_doctor.sources.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
 
-        seen = await query_pods(request, files, nodes, hosts, reading)
+        seen = await query_pods(request, files, nodes, hosts, reading, signers)
     else:
         outside = address_map_of(((each.place, each.container) for each in nodes), hosts.addresses)
-        seen = await query_network(request, files, outside, reading)
-    if store_state.is_needed(files, seen):
-        files = await _with_states(files, nodes, hosts, request)
+        seen = await query_network(request, files, outside, reading, signers)
+    is_unlisted = store_state.is_unlisted(seen)
+    if is_unlisted or store_state.is_needed(files, seen):
+        files = await _with_states(files, systems, request, read_config if is_unlisted else None)
     return [*files, *rest, *seen]
 
 
@@ -205,10 +210,9 @@ def _no_remote_pressure(nodes: tuple[NodeDirectory, ...], missing: Missing) -> d
 
 
 async def _with_states(
-    files: list[NodeFiles], nodes: tuple[NodeDirectory, ...], hosts: NodeHosts, request: Request
+    files: list[NodeFiles], systems: Mapping[str, FileSystem], request: Request, read_config: StreamConfigReader | None
 ) -> list[NodeFiles]:
-    systems = {each.place: hosts.files(each) for each in nodes}
-    reading = partial(store_state.with_states, files, systems, Deadline.after(request.seconds))
+    reading = partial(store_state.with_states, files, systems, Deadline.after(request.seconds), read_config)
     return await request.control.do("stores", "state of the meta group", request.seconds, reading, lambda _: files)
 
 

@@ -7,6 +7,7 @@ request has the deadline of its node.
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
 
 from symphony_doctor.formats.nats.health import complaints
@@ -41,20 +42,34 @@ async def ask(address: Address, fingerprint: Fingerprint, deadline: Deadline) ->
     return Seen(Ui(address.text, refused=False, answers=tuple(answers)), address.text)
 
 
-async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> UiAnswer:
-    import http.client  # noqa: PLC0415 - only where a UI port is asked: start-up time
+async def fetch(
+    address: Address, path: str, most: int, deadline: Deadline, tls: ssl.SSLContext | None = None
+) -> tuple[int, bytes]:
+    """Return the status of a GET and ``most`` bytes of its body. Raises as ``http.client``, and ``TimeoutError``."""
+    import http.client  # noqa: PLC0415 - only where a port is asked: start-up time
 
     def request() -> tuple[int, bytes]:
-        connection = http.client.HTTPConnection(address.host, address.port, timeout=max(0.1, deadline.remaining))
+        seconds = max(0.1, deadline.remaining)
+        connection = (
+            http.client.HTTPConnection(address.host, address.port, timeout=seconds)
+            if tls is None
+            else http.client.HTTPSConnection(address.host, address.port, timeout=seconds, context=tls)
+        )
         try:
             connection.request("GET", path, headers={"Accept": "application/json", "User-Agent": "symphony-doctor"})
             response = connection.getresponse()
-            return response.status, response.read(MOST)
+            return response.status, response.read(most)
         finally:
             connection.close()
 
+    return await run_in_thread(request, deadline)
+
+
+async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> UiAnswer:
+    import http.client  # noqa: PLC0415 - only where a UI port is asked: start-up time
+
     try:
-        status, body = await run_in_thread(request, deadline)
+        status, body = await fetch(address, path, MOST, deadline)
     except TimeoutError:
         return UiAnswer(path, None, ("accepts the connection but does not respond",))
     except http.client.HTTPException:

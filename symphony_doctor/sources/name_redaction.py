@@ -9,7 +9,7 @@ from typing import Final
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
-from symphony_doctor.model.jetstream import StreamConfig, StreamDirectory
+from symphony_doctor.model.jetstream import StreamConfig, StreamDirectory, StreamListing
 from symphony_doctor.model.texts import with_texts
 from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers, Snapshot
 
@@ -73,5 +73,9 @@ def _named(seen: Observation) -> Iterator[tuple[StreamDirectory | AccountFile | 
             yield seen.stream_directories.value
         if isinstance(seen.account_files, Seen):
             yield seen.account_files.value
+        if isinstance(seen.store, Seen) and isinstance(meta := seen.store.value.meta, Seen):
+            yield tuple(each.config for each in meta.value.assignments or () if each.config is not None)
+    elif isinstance(seen, StreamListing) and isinstance(seen.streams, Seen):
+        yield tuple(each.config for each in seen.streams.value)
     elif isinstance(seen, ServerAnswers) and isinstance(seen.jetstream, Seen):
         yield tuple(each.config for each in seen.jetstream.value.streams)

@@ -6,65 +6,104 @@ however many they are and however many of their ports are asked.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
-from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources import http, ports
 from symphony_doctor.sources.deadline import Deadline, format_address
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats import info
 from symphony_doctor.sources.nats.client_import import import_client
 from symphony_doctor.sources.nats.credentials import Credentials
+from symphony_doctor.sources.nats.finder import ServerFinder, brief
 from symphony_doctor.sources.nats.greetings import Greetings, unreachable_address
-from symphony_doctor.sources.node_addresses import client_addresses, given_first, route_addresses, ui_addresses, unique
+from symphony_doctor.sources.nats.own_users import LIFETIME, Signers
+from symphony_doctor.sources.node_addresses import (
+    client_addresses,
+    default_addresses,
+    given_first,
+    is_here,
+    route_addresses,
+    ui_addresses,
+    unique,
+)
 from symphony_doctor.sources.observation import (
     Address,
     NodeFiles,
     Observation,
     RouteProbe,
     ServerAnswers,
-    ServiceAnswer,
     UiAnswers,
 )
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.task_group import TaskGroup
 
+_ROUTES_FIRST = 0.5
+"""Seconds for which the route ports are awaited, before the addresses in a greeting are tried."""
+
 
 async def query_network(
-    request: Request, files: Sequence[NodeFiles], outside: AddressMap, reading: Reading
+    request: Request, files: Sequence[NodeFiles], outside: AddressMap, reading: Reading, signers: Signers
 ) -> list[Observation]:
     """Ask all that the request and the nodes' files name, and what is found on the way."""
     async with TaskGroup() as together, TaskGroup() as greetings:
-        network = _Network(together, greetings, request, outside, reading)
-        network.begin(files)
+        network = _Network(together, greetings, request, files, outside, reading)
+        network.begin(signers)
         await together.done()
         return network.found
 
 
 class _Network:
     def __init__(
-        self, together: TaskGroup, greetings: TaskGroup, request: Request, outside: AddressMap, reading: Reading
+        self,
+        together: TaskGroup,
+        greetings: TaskGroup,
+        request: Request,
+        files: Sequence[NodeFiles],
+        outside: AddressMap,
+        reading: Reading,
     ) -> None:
         self._tasks = together
         self._request = request
+        self._files = files
         self._outside = outside
         self._reading = reading
         self._do = reading.control.do
-        given = request.credentials
-        self._greetings = Greetings(greetings, request.seconds, given.tls if given is not None else None)
+        self._configs = [each.nats_config.value for each in files if isinstance(each.nats_config, Seen)]
+        self._tls = request.tls.with_nodes(
+            each.nats_config.value for each in files if isinstance(each.nats_config, Seen) and is_here(each, outside)
+        )
+        greeter = Greetings(greetings, request.seconds, self._tls)
+        self._finder = ServerFinder(together, greeter, reading.control, request.seconds)
+        self._routes = route_addresses(files, outside)
+        most = max((len(each.cluster.routes) for each in self._configs if each.cluster is not None), default=0)
+        self._lacks_nodes = len(self._configs) <= most or not self._configs
         self.found: list[Observation] = []
 
-    def begin(self, files: Sequence[NodeFiles]) -> None:
+    def begin(self, signers: Signers) -> None:
         """Begin to ask all that is known so far."""
+        files = self._files
         addresses = unique(given_first(self._request.servers, client_addresses(files, self._outside)))
         hosts = {address.directory: address.host for address in addresses if address.directory is not None}
-        self._tasks.begin("servers", self._servers(addresses))
-        for route in route_addresses(files, self._outside):
+        for each in addresses:
+            self._finder.ask(each)
+        for each in default_addresses(files, self._outside):
+            self._finder.follow(each)
+        for route in self._routes:
             self._tasks.begin(("route", route), self._route(*route))
+            if self._lacks_nodes:
+                self._finder.search(("peer", route), partial(self._peer, *route))
+        if self._lacks_nodes and self._request.credentials is None and signers.system is None:
+            self._follow_advertised(addresses or default_addresses(files, self._outside))
+        self._tasks.begin("servers", self._servers(signers))
         for address in given_first(self._request.uis, ui_addresses(files, self._outside)):
             if address.directory is not None or address.client is not None:
                 self._tasks.begin(("ui", address), self._ui(address))
@@ -88,20 +127,56 @@ class _Network:
         found = await self._do("ports", what, self._request.seconds, seeing, lambda _: None)
         self.found += [found] if found is not None else []
 
-    async def _route(self, host: str, port: int) -> None:
+    async def _route(self, host: str, port: int) -> RouteGreeting | None:
         """Connect to a route address and read who greets there; no word of NATS is sent.
 
         One of containers' own network is asked where it is published, and named as the routes name it.
         """
         place = self._outside.route(host, port)
-        if isinstance(place, tuple):
-            greeting = partial(info.greet_route, *place, self._deadline())
-            what = f"connecting to {format_address(host, port)}"
-            answer = await self._do("routes", what, self._request.seconds, greeting, lambda _: None)
-            if answer is not None:
-                self.found.append(RouteProbe(format_address(host, port), answer.greeting, answer.certificate))
-        else:
+        if not isinstance(place, tuple):
             self.found.append(RouteProbe(format_address(host, port), place))
+            return None
+        # a host that SSH has waited for in vain does not get the whole time again
+        is_silent = any(
+            each.host == host and each.nats_config.reason is Reason.TIMED_OUT
+            for each in self._files
+            if isinstance(each.nats_config, Missing)
+        )
+        seconds = brief(self._request.seconds) if is_silent else self._request.seconds
+        greeting = partial(info.greet_route, *place, Deadline.after(seconds))
+        answer = await self._do(
+            "routes", f"connecting to {format_address(host, port)}", seconds, greeting, lambda _: None
+        )
+        if answer is None:
+            return None
+        self.found.append(RouteProbe(format_address(host, port), answer.greeting, answer.certificate))
+        return answer.greeting.value if isinstance(answer.greeting, Seen) else None
+
+    async def _peer(self, host: str, port: int) -> None:
+        """Greet the client port of the server at a route address: the one that it advertises, else this node's."""
+        greeting = await asyncio.shield(self._tasks.begin(("route", (host, port)), self._route(host, port)))
+        if greeting is None or self._outside.route(host, port) != (host, port):
+            return
+        advertised = [found[1] for url in greeting.connect_urls if (found := route_address(url)) is not None]
+        for number in advertised[:1] or [each.client.port for each in self._configs[:1] if each.client is not None]:
+            self._finder.follow(Address(host, number), greeting.server_id)
+
+    def _follow_advertised(self, addresses: Iterable[Address]) -> None:
+        """Greet the addresses that servers give to their clients. The system account needs none: it uses the routes."""
+
+        async def follow(address: Address) -> None:
+            asking = partial(self._finder.greetings.of, address)
+            greeted = await self._do(address.who, "searching", 0.0, asking, partial(unreachable_address, address))
+            probes = [self._tasks.begin(("route", each), self._route(*each)) for each in self._routes]
+            # the names in routes are better: certificates contain them
+            done, _ = await asyncio.wait(probes, timeout=_ROUTES_FIRST) if probes else (set(), set())
+            owned = {url for each in done if (found := each.result()) is not None for url in found.connect_urls}
+            for url in greeted.greeting.value.connect_urls if isinstance(greeted.greeting, Seen) else ():
+                if url not in owned and (parsed := route_address(url)) is not None:
+                    self._finder.follow(Address(*parsed))
+
+        for each in addresses:
+            self._finder.search(("advertised", each.text), partial(follow, each))
 
     async def _ui(self, address: Address) -> None:
         asking = partial(http.ask, address, self._reading.fingerprint, self._deadline())
@@ -109,62 +184,34 @@ class _Network:
         ui = await self._do("UI ports", what, self._request.seconds, asking, _itself)
         self.found.append(UiAnswers(address.directory or "", ui, address.client or ""))
 
-    async def _servers(self, addresses: tuple[Address, ...]) -> None:
-        system, others = self._request.credentials, self._request.further_credentials
-        if system is None and not others:
-            for each in addresses:
-                self._tasks.begin(("greeted", each.text), self._greet(each, addresses))
+    async def _servers(self, signers: Signers) -> None:
+        request = self._request
+        given = tuple(filter(None, (request.credentials, *request.further_credentials)))
+        owners = request.repair_credentials
+        if (
+            not given
+            and not owners
+            and signers == Signers()
+            and not any(each.has_monitoring_port for each in self._files)
+        ):
+            self.found += [each async for each in self._finder.results()]
             return
         import_client()
-        from symphony_doctor.sources.nats import services  # noqa: PLC0415 - the client is imported only if used
-        from symphony_doctor.sources.nats.cluster import query_servers  # noqa: PLC0415
+        from symphony_doctor.sources.nats.access import ServerQuery, Users  # noqa: PLC0415 - it imports the client
 
-        seconds = self._request.seconds
-        every = tuple(each for each in (system, *others) if each is not None)
-        if len(every) > 1:
-            system, others = await self._do(
-                "servers",
-                "checking credentials",
-                seconds,
-                partial(services.split_credentials, self._greetings, addresses, every, seconds),
-                lambda _: (every[0], every[1:]),
-            )
-        if others:
-            self._tasks.begin("service", self._service(addresses, others))
-        if system is not None:
-            self.found += await query_servers(addresses, system, self._reading, self._greetings, seconds, self._told)
+        def verified(user: Credentials) -> Credentials:
+            return replace(user, tls=self._tls)
 
-    async def _service(self, addresses: Iterable[Address], credentials: tuple[Credentials, ...]) -> None:
-        from symphony_doctor.sources.nats import services  # noqa: PLC0415 - the client is imported only if used
-
-        seconds = self._request.seconds
-        asking = partial(services.cluster_info, self._greetings, addresses, credentials, seconds)
-        what = "reading the replica count"
-        self.found.append(ServiceAnswer(await self._do("services", what, seconds, asking, _itself)))
-
-    async def _greet(self, address: Address, given: tuple[Address, ...]) -> None:
-        greeted = await self._greeting(address)
-        self.found.append(greeted)
-        if self._request.directories or not isinstance(greeted.greeting, Seen):
-            return
-        # the addresses that servers advertise and that nobody named, where nothing else leads to them
-        known = {each.text for each in given}
-        for url in greeted.greeting.value.connect_urls:
-            parsed = route_address(url)
-            if parsed is not None and (advertised := Address(*parsed)).text not in known:
-                self._tasks.begin(("advertised", advertised.text), self._advertised(advertised))
-
-    async def _greeting(self, address: Address) -> ServerAnswers:
-        reading = partial(self._greetings.of, address)
-        return await self._do(
-            address.who, "connecting", self._request.seconds, reading, partial(unreachable_address, address)
+        # pauses make a diagnosis of a large cluster long
+        system, symphony = (
+            each and verified(each) for each in signers.users(LIFETIME * (8 if request.is_gentle else 1))
         )
-
-    async def _advertised(self, address: Address) -> None:
-        greeted = await self._greeting(address)
-        # it may be of a network that is not this one: its silence says nothing
-        if isinstance(greeted.greeting, Seen):
-            self.found.append(greeted)
+        query = ServerQuery(
+            self._finder, self._files, self._outside, self._tls, self._reading, request.seconds, self._told
+        )
+        self.found += await query.run(
+            Users(tuple(map(verified, given)), system, symphony, tuple(map(verified, owners)))
+        )
 
     def _told(self, answers: ServerAnswers) -> None:
         """Go on with what a server says of itself: routes that no file named, a WebSocket port with TLS."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from symphony_doctor.formats.nats.addresses import route_address
+from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
@@ -13,6 +13,7 @@ from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.observation import Address, NodeFiles
 
 DEFAULT_UI_PORT: Final = 8080
+_LOOPBACK: Final = "127.0.0.1"
 
 
 def given_first(given: Iterable[Address], derived: Iterable[Address]) -> list[Address]:
@@ -47,11 +48,29 @@ def client_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Ad
     return found
 
 
+def default_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Address]:
+    """Return the default client port for a node of this machine whose nats.config cannot be read."""
+    return [
+        Address(_LOOPBACK, DEFAULT_CLIENT_PORT, each.directory)
+        for each in files
+        if each.host and is_here(each, outside) and not isinstance(each.nats_config, Seen)
+    ]
+
+
+def is_here(node: NodeFiles, outside: AddressMap) -> bool:
+    """Tell whether the directory of a node is on this machine, and not in a container."""
+    return "://" not in node.directory and node.directory not in outside.containers
+
+
 def _client_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -> str | None:
     client = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
     if client is not None and client.host:
         return client.host
+    if is_here(node, outside) and isinstance(node.instance, Seen):
+        return _LOOPBACK
     found = _host_of(node, files)
+    if found is None and len(files) == 1 and is_here(node, outside):
+        return _LOOPBACK
     # where nothing but this machine comes into question, that of a node behind SSH is the other one
     return outside.hosts.get(node.directory, found) if found is None or found in LOOPBACK_HOSTS else found
 

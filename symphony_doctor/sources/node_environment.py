@@ -209,6 +209,13 @@ def processes_of(node: NodeDirectory, reported: Iterable[ServerProcess]) -> list
     return own or (servers if is_hidden else [])
 
 
+def server_directories(reported: Iterable[ServerProcess]) -> Iterator[str]:
+    """Yield the directories in which the servers of another host may have their configuration."""
+    for each in filter(_is_server, reported):
+        yield from directories_in(each.words[1:], each.directory or None)
+        yield from filter(None, (each.directory,))
+
+
 def _is_server(process: ServerProcess) -> bool:
     return _SERVER.fullmatch(_program(process.words)) is not None
 

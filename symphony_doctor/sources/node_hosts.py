@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
@@ -87,6 +88,8 @@ class NodeHosts:
                 self._remote[node.place] = DockerFiles(session, node.directory, node.place)
             else:
                 self._remote[node.place] = RemoteFiles(session, node.directory, node.place, by_root=by_root)
+            if time.monotonic() < node.failed_until:
+                self._remote[node.place].lost = node.failure
         return self._remote[node.place]
 
     def instance(self, node: NodeDirectory, servers: LocalServers) -> Instance | None:

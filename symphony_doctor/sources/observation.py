@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.instance import Instance
-from symphony_doctor.model.jetstream import JetStream, MetaGroup, Store, StreamDirectory
+from symphony_doctor.model.jetstream import JetStream, MetaGroup, Store, StreamDirectory, StreamListing
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.load_balancer import LoadBalancer
 from symphony_doctor.model.log import Log
+from symphony_doctor.model.next_start import configured_system_account
 from symphony_doctor.model.server import (
     CpuThrottling,
     DiskWaits,
@@ -23,11 +26,14 @@ from symphony_doctor.model.server import (
     Health,
     LostClient,
     MemoryUse,
+    Ping,
     Route,
     RouteGreeting,
     Server,
 )
 from symphony_doctor.model.services import ClusterInfo, Ui
+
+REJECTED: Final = frozenset({Reason.CREDENTIALS_REFUSED, Reason.IDENTITY_REFUSED})
 
 
 class Address(Struct, frozen=True):
@@ -56,7 +62,8 @@ class NodeFiles(Struct, frozen=True):
     """A node's directory. ``given_name`` is the NAME of ``--node NAME=DIR``.
 
     ``host`` is the name of the machine that the node runs on; empty for a container, and for what may be a copy.
-    ``log_base`` is the directory that a relative ``logfile`` counts from.
+    ``log_base`` is the directory that a relative ``logfile`` counts from. A node ``is_presumed`` if only a route names
+    its host (``--ssh``).
     """
 
     given_name: str | None
@@ -75,6 +82,17 @@ class NodeFiles(Struct, frozen=True):
     instance: Evidence[Instance] = NOT_ASKED
     host: str = ""
     log_base: str = ""
+    is_presumed: bool = False
+
+    @property
+    def system_account(self) -> str | None:
+        """The public key of the system account in nats.config."""
+        return configured_system_account(self.nats_config.value) if isinstance(self.nats_config, Seen) else None
+
+    @property
+    def has_monitoring_port(self) -> bool:
+        """Whether nats.config has an HTTP monitoring port."""
+        return isinstance(self.nats_config, Seen) and self.nats_config.value.monitoring is not None
 
 
 class ServerAnswers(Struct, frozen=True):
@@ -97,20 +115,34 @@ class ServerAnswers(Struct, frozen=True):
     certificates: tuple[PortCertificate, ...] = ()
     routed_as: str = ""
     lost_clients: Evidence[tuple[LostClient, ...]] = NOT_ASKED
+    ping: Evidence[Ping] = NOT_ASKED
+    is_found: bool = False
+    """a route or a greeting led to the address: it was not given"""
 
     @property
     def server_name(self) -> str | None:
         """The name of the server that answered."""
-        if isinstance(self.server, Seen):
-            return self.server.value.server_name
-        return self.greeting.value.server_name if isinstance(self.greeting, Seen) else None
+        return next((each.value.server_name for each in self._identities if isinstance(each, Seen)), None)
 
     @property
     def server_id(self) -> str | None:
         """The id of the server that answered."""
-        if isinstance(self.server, Seen):
-            return self.server.value.server_id
-        return self.greeting.value.server_id if isinstance(self.greeting, Seen) else None
+        return next((each.value.server_id for each in self._identities if isinstance(each, Seen)), None)
+
+    @property
+    def who(self) -> str:
+        """Return the name in progress reports, as ``Address.who``."""
+        return self.directory or self.address
+
+    @property
+    def _identities(self) -> tuple[Evidence[Server], Evidence[Greeting], Evidence[Ping]]:
+        return self.server, self.greeting, self.ping
+
+    def with_clients(self, clients: tuple[tuple[str, int], ...] | None) -> ServerAnswers:
+        """Return the same answers with the number of clients of each account, if that is known."""
+        if clients is None or isinstance(self.server, Missing):
+            return self
+        return replace(self, server=replace(self.server, value=replace(self.server.value, account_connections=clients)))
 
     @property
     def is_silent_on_routes(self) -> bool:
@@ -118,14 +150,15 @@ class ServerAnswers(Struct, frozen=True):
         return bool(self.routed_as) and isinstance(self.server, Missing) and self.server.state is State.TIMED_OUT
 
     @property
-    def is_refusal(self) -> bool:
-        """Tell whether a server that others have a route to refused the credentials that these accept."""
-        return (
-            bool(self.routed_as)
-            and isinstance(self.greeting, Seen)
-            and isinstance(self.server, Missing)
-            and self.server.reason is Reason.CREDENTIALS_REFUSED
-        )
+    def is_given(self) -> bool:
+        """Tell whether the address was given as such, and not found in files or on the way."""
+        return bool(self.address) and self.directory is None and not self.is_found
+
+    @property
+    def refusal(self) -> Missing | None:
+        """Why a server that greets has rejected a user; ``None`` if it has not."""
+        found = (each for each in (self.server, self.ping) if isinstance(each, Missing) and each.reason in REJECTED)
+        return next(found, None) if isinstance(self.greeting, Seen) else None
 
     @property
     def is_unanswered(self) -> bool:
@@ -200,6 +233,8 @@ Observation: TypeAlias = (
     | UiAnswers
     | ServiceAnswer
     | GivenCredentials
+    | UsedAccess
+    | StreamListing
 )
 
 

@@ -23,7 +23,7 @@ from symphony_doctor.sources.child_start import complete_start
 from symphony_doctor.sources.deadline import Deadline, format_address
 from symphony_doctor.sources.discovery.container import Container, address_map_of
 from symphony_doctor.sources.files.file_system import UnreachedError
-from symphony_doctor.sources.nats.credentials import Credentials
+from symphony_doctor.sources.nats.own_users import Signers
 from symphony_doctor.sources.network import query_network
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_addresses import DEFAULT_UI_PORT
@@ -40,7 +40,12 @@ _LOOPBACK: Final = "127.0.0.1"
 
 
 async def query_pods(
-    request: Request, files: Sequence[NodeFiles], nodes: Sequence[NodeDirectory], hosts: NodeHosts, reading: Reading
+    request: Request,
+    files: Sequence[NodeFiles],
+    nodes: Sequence[NodeDirectory],
+    hosts: NodeHosts,
+    reading: Reading,
+    signers: Signers,
 ) -> list[Observation]:
     """Query the servers in pods, and others beside them.
 
@@ -78,25 +83,14 @@ async def query_pods(
                 ports = (*opened, *((each, _LOOPBACK, _refusing_port(stack)) for each in sorted(closed)))
                 containers[node.place] = replace(container, ports=ports)
                 names |= {format_address(_LOOPBACK, here): format_address(name, inside) for inside, _, here in ports}
-        seen = await query_network(
-            _through(request, frozenset(names)), files, address_map_of(containers.items(), hosts.addresses), reading
-        )
+        through = replace(request, tls=replace(request.tls, forwarded=frozenset(names)))
+        outside = address_map_of(containers.items(), hosts.addresses)
+        seen = await query_network(through, files, outside, reading, signers)
 
     def with_names(text: str) -> str:
         return _ADDRESS.sub(lambda found: names.get(found[0], found[0]), text)
 
     return [*with_texts(tuple(seen), with_names), *unreachable]
-
-
-def _through(request: Request, forwarded: frozenset[str]) -> Request:
-    def changed(credentials: Credentials) -> Credentials:
-        return replace(credentials, tls=replace(credentials.tls, forwarded=forwarded))
-
-    return replace(
-        request,
-        credentials=changed(request.credentials) if request.credentials is not None else None,
-        further_credentials=tuple(map(changed, request.further_credentials)),
-    )
 
 
 def _configured_ports(files: NodeFiles) -> set[int]:

@@ -21,15 +21,16 @@ from symphony_doctor.sources.progress import ProgressControl
 class Request(Struct, frozen=True):
     """Targets and limits of a run. ``seconds`` is the deadline of each node, not the sum of them.
 
-    Where there are ``further_credentials``, the servers tell which are the system account's; the others ask
-    services. The servers are asked ``samples`` times, ``interval`` seconds apart. ``record`` is given each answer of
+    Where there are ``further_credentials``, the servers tell which are the system account's; the others see
+    their own account. The servers are asked ``samples`` times, ``interval`` seconds apart.
+    ``record`` is given each answer of
     the last time as it came: the server's id, the endpoint, the bytes; ``keep_log`` each log of a node that was read,
     and the file system that it is in. Of logs, complaints that ended before ``logs_since`` (Unix seconds) are left
     out. Without ``read_data``, only configurations are read of a node's directory, and neither accounts nor streams.
     ``uis`` are addresses of UI ports that were given: of the node with that directory, or with that client
     address. ``judging`` is how what was seen is to be judged.
-    ``control`` is told what is waited for, and may end it. ``repair_credentials`` are for the commands of remedies
-    alone.
+    ``control`` is told what is waited for, and may end it. ``repair_credentials`` are for remedies, and for the
+    streams of their accounts.
     """
 
     directories: tuple[NodeDirectory, ...] = ()
@@ -60,6 +61,12 @@ class Request(Struct, frozen=True):
     """pause between expensive requests"""
     session: Session | None = None
     """connections and responses that are kept from one diagnosis to the next"""
+    uses_seeds: bool = True
+    """make users from the seeds in symphony.config"""
+    options: tuple[str, ...] = ()
+    """the options of the command line that lead to the cluster, for the commands that a report suggests"""
+    is_named: bool = False
+    """these options name the nodes; they were not found on this machine"""
     earlier: Sample | None = None
     """the first sample, while a later one is taken"""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import shlex
 import shutil
 import sys
 import time
@@ -16,12 +17,14 @@ from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
-from symphony_doctor.engine.addressing import Access, with_access, with_files, with_services
+from symphony_doctor.engine.addressing import Access, with_access, with_files, with_own_credentials, with_services
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.shared_restart import share_restart
 from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
@@ -33,6 +36,7 @@ from symphony_doctor.sources.node_environment import services_of
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe, observe_or_stop, pause_or_stop
+from symphony_doctor.workflows.next_command import credentials_command, next_command
 
 _PAUSE = 1.0
 """Seconds between two looks while waiting."""
@@ -65,13 +69,25 @@ async def diagnose_cluster(
 
 
 def for_people(report: Report, cluster: Cluster, request: Request) -> Report:
-    """Return the report with the commands of the service managers that were found.
+    """Return the report with the command that sees more, and remedies for the service managers that were found.
 
-    Repairs do not use these: they control a node by its --service.
+    Repairs do not use these: they control a node by its --service, and make their own users.
     """
+    report = replace(report, next_command=next_command(report, cluster, request))
     if not report.findings:
         return report
-    return with_services(report, cluster, services_of(request.directories))
+    report = with_services(report, cluster, services_in(cluster, request))
+    return with_own_credentials(report, credentials_command(cluster, request)) if request.network else report
+
+
+def services_in(cluster: Cluster, request: Request) -> dict[str, str]:
+    """Return the command that controls each node, by its directory; empty where it is unknown."""
+    units = {
+        node.directory: f"systemctl {{action}} {shlex.quote(node.instance.value.unit)}"
+        for node in cluster.nodes
+        if isinstance(node.instance, Seen) and node.instance.value.unit
+    }
+    return {place: service or units.get(place, "") for place, service in services_of(request.directories).items()}
 
 
 async def diagnose_with_snapshot(
@@ -119,10 +135,10 @@ def judge(request: Request, rules: Iterable[Check], cluster: Cluster, *, problem
     with checking_notice(cluster):
         report = diagnose(rules, cluster, problems=problems, judging=request.judging)
     report = printed(report, cluster, "" if request.bundles else str(Path.cwd()))
-    return with_access(report, cluster, access_of(request)) if request.network else report
+    return with_access(report, cluster, access_of(request, cluster)) if request.network else report
 
 
-def access_of(request: Request) -> Access:
+def access_of(request: Request, cluster: Cluster) -> Access:
     """Return how NATS was reached, as options of the nats command line; a password is never one of them."""
     who, tls = request.credentials, request.tls
     options = (
@@ -130,7 +146,9 @@ def access_of(request: Request) -> Access:
         ("--tlscert", tls.certificate),
         ("--tlskey", tls.key),
     )
-    creds, nkey = (who.creds_file, who.nkey_file) if who is not None else (None, None)
+    others = {each.source for each in cluster.access if each.failure or each.means is Means.ACCOUNT_CREDENTIALS}
+    system = next((each for each in (who, *request.further_credentials) if each and each.label not in others), None)
+    creds, nkey = (system.creds_file, system.nkey_file) if system is not None else (None, None)
     given = by_account(filter(None, (who, *request.further_credentials, *request.repair_credentials)))
     return Access(
         server=("--server", request.servers[0].text) if request.servers else (),

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.assemble import Scope, assemble
 from symphony_doctor.console.progress import with_progress_display
+from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.secrets.redaction import Secrets
@@ -57,7 +58,7 @@ async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapsho
             # pauses must not make a new stream look old, or a consumer look idle
             observed_at=began if request.is_gentle else time.time(),
             network=request.network,
-            credentials=request.credentials is not None,
+            credentials=_has_system_user(request, observations),
             files=bool(request.directories),
             observations=tuple(observations),
             earlier=earlier,
@@ -73,6 +74,13 @@ async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapsho
         files=now.files or before.files,
         observations=(*before.observations, *now.observations),
     )
+
+
+def _has_system_user(request: Request, observations: Iterable[Observation]) -> bool:
+    """Tell whether the run had a user of the system account. Given credentials count, unless known as others."""
+    used = [each.means for each in observations if isinstance(each, UsedAccess)]
+    is_given = request.credentials is not None and Means.ACCOUNT_CREDENTIALS not in used
+    return is_given or any(each.is_system for each in used)
 
 
 def _learn(known: Secrets, observations: Iterable[Observation]) -> None:

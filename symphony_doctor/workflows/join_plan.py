@@ -209,7 +209,7 @@ async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
     """Raise ``InputError`` where a certificate that nats.config names is not on its node."""
     for node in nodes:
         for each in node.after.config.certificate_files if node.after.config and not node.is_member else ():
-            path = node.shell.path(each.path)
+            path = node.shell.data_path(each.path)
             if not await node.shell.exists(path):
                 raise InputError(f"{node.name}: {path} does not exist. Install a certificate for this node first")
 
@@ -255,7 +255,7 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
     numbered = [each.name for each in streams if each.is_file and each.config.get("first_seq", 0) > 1 and each.messages]
     if numbered and _FORGETS_NUMBERED.match(state.version):
         raise InputError(
-            f"nats-server {state.version} loses the messages of stream {numbered[0]} at any restart, due to "
+            f"NATS {state.version} loses the messages of stream {numbered[0]} at any restart, due to "
             "first_seq. Back the stream up, and upgrade first"
         )
     served = {each.key for each in streams}

@@ -24,10 +24,10 @@ from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.container_commands import pod_of
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, Verdict
 from symphony_doctor.model.report import Report
+from symphony_doctor.remedies import system_key
 from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, endpoints_of, locked_for
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
@@ -37,7 +37,7 @@ from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell, shell_of
 from symphony_doctor.remedies.plan import make_plan
 from symphony_doctor.remedies.remote_lock import locked_remotely
-from symphony_doctor.remedies.repair_options import DEFAULT_SERVICE, RepairOptions
+from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.saved_report import limit_to_saved, read_saved
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.reports._words import one_line
@@ -45,13 +45,12 @@ from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_tex
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.discovery.kubernetes import with_containers
-from symphony_doctor.sources.nats.credentials import by_account
-from symphony_doctor.sources.node_environment import services_of
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge, services_in
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
+from symphony_doctor.workflows.reach import reach_of, shells_of, system_user
 from symphony_doctor.workflows.restart import planned_restarts, restart_nodes
 from symphony_doctor.workflows.rules import load_rules, providers
 
@@ -113,10 +112,10 @@ def executor_of(
         print_message(text, setting.known, notify)
 
     async def join_nodes(shells: Sequence[NodeShell]) -> str:
-        system = setting.request.credentials
-        if system is None:
-            raise RepairRefused("--creds FILE of the system account is missing")
-        access = JoinAccess(system, reach.given, setting.request.tls, reach.makes_keys, setting.request.seconds)
+        # the identities differ, and the cluster gets that of the first node
+        alone = replace(cluster, nodes=tuple(each for each in cluster.nodes if each.name == shells[0].name))
+        system = setting.request.credentials or await system_user(reach, alone)
+        access = JoinAccess(system, reach.given, reach.tls, reach.makes_keys, setting.request.seconds)
         folder = journal.directory
         mark = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
         primary, *others = shells
@@ -144,40 +143,14 @@ def executor_of(
         tell_outcome=tell_outcome,
         seconds=setting.request.seconds,
         extra=extra_parameters(repair_options),
-        cluster=_title(cluster),
+        cluster=cluster_title(cluster),
         join=join_nodes,
     )
 
 
-def _title(cluster: Cluster) -> str:
+def cluster_title(cluster: Cluster) -> str:
     """Return the name and the nodes of a cluster, for the journal."""
     return f"{cluster.name}: {', '.join(node.name for node in cluster.nodes)}"
-
-
-def reach_of(request: Request, repair_options: RepairOptions, cluster: Cluster) -> RepairAccess:
-    """Return the accounts that were given credentials for, and the nodes whose files can be changed."""
-    given = [*repair_options.credentials, *filter(None, (request.credentials, *request.further_credentials))]
-    directories: dict[str, Path] = {}
-    remote: dict[str, NodeShell] = {}
-    reachable = _shells(request, repair_options, cluster)
-    for node in cluster.nodes:
-        for each in request.directories:
-            symphony = each.directory / "symphony.config" if each.host is None else each.symphony_config
-            files = (str(each.directory / "nats.config"), str(symphony))
-            # a directory of another host may have the same path
-            if node.directory != each.place or (node.nats_config.where, node.symphony_config.where) != files:
-                continue
-            if each.host is None:
-                directories[node.name] = each.directory
-            else:
-                remote[node.name] = reachable[node.name]
-    stoppable = {name: each for name, each in reachable.items() if each.works_while_stopped}
-    shells = stoppable if repair_options.restart else {}
-    named = {node.name for node in cluster.nodes if any(node.client_url == each.text for each in request.servers)}
-    pods = {name: each for name, each in reachable.items() if each.pod is not None and name not in named}
-    return RepairAccess(
-        by_account(given), directories, request.tls, shells, remote, repair_options.temporary_keys, pods
-    )
 
 
 def extra_parameters(repair_options: RepairOptions) -> dict[str, str]:
@@ -280,7 +253,7 @@ async def _remove_left_keys(
     def tell(text: str) -> None:
         print_message(one_line(text), setting.known, notify)
 
-    keys = TemporaryKeys(reach, journal, tell, setting.request.seconds, _title(cluster))
+    keys = TemporaryKeys(reach, journal, tell, setting.request.seconds, cluster_title(cluster))
     if keys.left(cluster):
         with locked([journal.directory]):
             try:
@@ -327,7 +300,7 @@ async def _restart(
         return await _look(setting, setting.rules)
 
     return await restart_nodes(
-        _shells(setting.request, repair_options, seen[1]),
+        shells_of(setting.request, repair_options, seen[1]),
         outcomes,
         seen,
         look,
@@ -336,24 +309,6 @@ async def _restart(
         in_vain,
         {each.code for each in setting.rules} - {each.code for each in chosen},
     )
-
-
-def _shells(request: Request, repair_options: RepairOptions, cluster: Cluster) -> dict[str, NodeShell]:
-    """Return the nodes whose files and service can be reached, by name."""
-    services = repair_options.services
-    places = {each.place: each for each in request.directories}
-    found = services_of(places[node.directory] for node in cluster.nodes if node.directory in places)
-    return {
-        node.name: shell_of(
-            node.name,
-            replace(places[node.directory], name=node.name),
-            request.environment,
-            services.get(node.name) or services.get("") or found[node.directory] or DEFAULT_SERVICE,
-            pod_of(node),
-        )
-        for node in cluster.nodes
-        if node.directory in places
-    }
 
 
 def _has_failed(outcomes: Iterable[Outcome], left: Report) -> bool:
@@ -385,7 +340,7 @@ async def repair(
     if tried:
         steps = tuple(each for each in plan.steps if (each.finding, each.step.action) not in tried)
         plan = replace(plan, steps=steps)
-    services = services_of(setting.request.directories)
+    services = services_in(seen.cluster, setting.request)
     commands_of = partial(for_services, cluster=seen.cluster, services=services)
     shown = plan_text(plan, restarts=repair_options.restart, for_services=commands_of)
     if plan.steps or told is None or shown not in told:
@@ -394,7 +349,7 @@ async def repair(
         told.add(shown)
     if repair_options.dry_run and repair_options.restart:
         restarts = planned_restarts(
-            _shells(setting.request, repair_options, seen.cluster), plan.steps, (seen.report, seen.cluster)
+            shells_of(setting.request, repair_options, seen.cluster), plan.steps, (seen.report, seen.cluster)
         )
         print_message(restarts_text(restarts), setting.known, notify)
     agreed = frozenset[str]() if repair_options.dry_run else confirm_plan(plan, repair_options, progress)
@@ -422,6 +377,19 @@ def _plan(repair_options: RepairOptions, seen: Diagnosis, actions: dict[str, Act
     return replace(plan, declined=(*plan.declined, *further))
 
 
+async def _remove_system_key(
+    past: PastStep, journal: Journal, repair_options: RepairOptions, request: Request, known: Secrets
+) -> str:
+    request = with_absolute_paths(request)
+    cluster = await observe(request, known)
+    try:
+        key = await system_key.find(reach_of(request, repair_options, cluster), cluster, request.seconds)
+        with locked([journal.directory]):
+            return await key.remove(past.last, journal)
+    except (RepairRefused, RepairFailed) as error:
+        raise NotUndone(f"{past.last.step} was not undone: {error}") from None
+
+
 async def undo(
     past: PastStep,
     journal: Journal,
@@ -437,6 +405,8 @@ async def undo(
     """
     if past.before is None:
         raise NotUndone("the journal has no copy of the old content")
+    if past.last.action == system_key.ACTION:
+        return await _remove_system_key(past, journal, repair_options, request_of(), known)
     folders, remote = folders_of(past.before), remote_folders_of(past.before)
     if folders or remote:
         # files are put back by the journal alone: no server is asked

@@ -204,6 +204,19 @@ def _concerns(report: Report, name: str) -> bool:
     return any(name in nodes for nodes in _unhealthy(report).values())
 
 
+async def caught_up(look: Look, name: str) -> bool:
+    """Wait until a node that was restarted is healthy, for some minutes at most; tell whether it is."""
+    start = time.monotonic()
+    while True:
+        report, cluster = await look()
+        is_electing = report.is_unproven and time.monotonic() < start + ELECTION
+        if _is_up(cluster, name) and not _concerns(report, name) and not is_electing:
+            return True
+        if time.monotonic() > start + _WITHIN:
+            return False
+        await asyncio.sleep(1)
+
+
 def _is_up(cluster: Cluster, name: str) -> bool:
     node = cluster.node(name)
     return node is not None and node.is_up

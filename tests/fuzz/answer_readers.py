@@ -23,6 +23,7 @@ from symphony_doctor.formats.certificates import parse_der, parse_pem, parse_sig
 from symphony_doctor.formats.nats.cluster_info import replica_count
 from symphony_doctor.formats.nats.health import complaints
 from symphony_doctor.formats.position import FormatError
+from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import info
 from symphony_doctor.sources.nats import resolver as resolver_claims
@@ -78,7 +79,8 @@ class _Said:
 
 
 def _connection(answers: Mapping[str, bytes], *replies: bytes) -> Connection:
-    return Connection(cast("Any", _Said(answers, replies)), "h:4222", SERVER, "A", Credentials(label="x"))
+    greeting = Greeting("n", SERVER, "", "", jetstream=True, auth_required=True, tls_required=False, connect_urls=())
+    return Connection(cast("Any", _Said(answers, replies)), "h:4222", greeting, "A", Credentials(label="x"))
 
 
 @cache

@@ -22,7 +22,7 @@ from .hosts import EDITS, CannotEditError, Hosts, Ran
 
 _LOOKS = re.compile(
     r"(sudo )?((journalctl|ls|find|df|du|findmnt|sleep|grep|nc|ping|curl|openssl|timedatectl|chronyc|cat|stat"
-    r"|tar(?!.* -x)|nats-server -t|nsc describe|symphony-doctor|docker (compose logs|logs|ps|container inspect)"
+    r"|tar(?!.* -x)|nsc describe|symphony-doctor|docker (compose logs|logs|ps|container inspect)"
     r"|ss|systemctl (status|show)|kubectl( -n \S+)? (get|describe|logs))\b"
     r"|nats (server (list|ls|report|request|info|check)|(stream|str|kv|consumer) (info|ls|list|report|state|subjects)"
     r"|(account|backup) (info|account|backup|stream)|req .*\$SYS\.REQ\.CLAIMS\.(LIST|LOOKUP)))"

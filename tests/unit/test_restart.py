@@ -27,7 +27,8 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows.repair import RepairSetting, look_and_repair, reach_of
+from symphony_doctor.workflows.reach import reach_of
+from symphony_doctor.workflows.repair import RepairSetting, look_and_repair
 from symphony_doctor.workflows.restart import due, obstacle, planned_restarts, restart_nodes
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)

@@ -17,6 +17,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.nkey import Kind
+from symphony_doctor.formats.nats.permissions import Permissions, Subjects
+
+KEY_TAG: Final = "symphony-doctor-key:"
+"""Begins the tag of an account to which the doctor has added a signing key; see `seeds`."""
 
 
 class JetStreamLimits(Struct, frozen=True, kw_only=True):
@@ -190,6 +194,10 @@ class Jwt(Struct, frozen=True, kw_only=True):
     """The kinds of what an account exports: service, stream."""
     imports: tuple[tuple[str, str], ...] = ()
     """From which accounts an account imports, and which kinds."""
+    key_salt: str = ""
+    """Of accounts: the value of the tag that begins with `KEY_TAG`."""
+    permissions: Permissions | None = None
+    """Of users."""
     system_account: str | None = None
     account_server_url: str | None = None
     operator_service_urls: tuple[str, ...] = ()
@@ -431,6 +439,7 @@ def _specific(kind: str, claims: dict[str, Any], nats: dict[str, Any]) -> dict[s
                 "max_connections": read_integer(limits, "conn"),
                 "exports": tuple(sorted({kind for _, kind in _shares(nats, "exports")})),
                 "imports": tuple(sorted(_shares(nats, "imports"))),
+                "key_salt": _key_salt(nats),
             }
         case "user":
             permissions = [read_mapping(nats.get(way), way) for way in ("pub", "sub")]
@@ -438,12 +447,24 @@ def _specific(kind: str, claims: dict[str, Any], nats: dict[str, Any]) -> dict[s
             account = read_text(nats, "issuer_account") or read_text(claims, "issuer_account")
             return {
                 "issuer_account": account or None,
+                "permissions": Permissions(
+                    *(Subjects(read_texts(each, "allow"), read_texts(each, "deny")) for each in permissions)
+                ),
                 "bearer": read_boolean(nats, "bearer_token"),
                 "has_permissions": any(nats.get(key) for key in _USER_LIMITS)
                 or any(any(permission.values()) for permission in permissions),
             }
         case _:
             return {}
+
+
+def _key_salt(nats: dict[str, Any]) -> str:
+    tags = nats.get("tags")
+    own = (
+        each for each in (tags if isinstance(tags, list) else ()) if isinstance(each, str) and each.startswith(KEY_TAG)
+    )
+    salt = next(own, "").removeprefix(KEY_TAG)
+    return salt if salt.isascii() and salt.isalnum() else ""
 
 
 def _shares(nats: dict[str, Any], key: str) -> set[tuple[str, str]]:

@@ -8,9 +8,9 @@ A group's directory holds ``peers.idx``, at most one ``snapshots/snap.TERM.INDEX
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Struct
@@ -18,7 +18,7 @@ from msgspec import Struct
 from symphony_doctor.formats.nats import s2
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.model.jetstream import Assignment
+from symphony_doctor.model.jetstream import Assignment, StreamConfig
 
 LARGEST_STATE: Final = 256 * 1024 * 1024
 """Bytes of an uncompressed snapshot; one of 50,000 streams has about 60 MB."""
@@ -32,6 +32,10 @@ _ERASED: Final = 1 << 63
 _TOMBSTONE: Final = 1 << 62
 _APPEND_ENTRY: Final = 42
 _SNAPSHOT_NAME: Final = lazy_pattern(r"snap\.(\d{1,20})\.(\d{1,20})")
+
+
+ReadConfig: TypeAlias = Callable[[bytes, str], StreamConfig]
+"""Decodes the JSON of a stream's configuration, given with the stream's name."""
 
 
 class RaftStateError(ValueError):
@@ -84,7 +88,7 @@ class _Consumer(Struct):
 
 
 class _Stream(Struct):
-    stream: _Config
+    stream: msgspec.Raw
     client: _Client | None = None
     group: _Group | None = None
     Consumers: tuple[_Consumer, ...] | None = ()
@@ -157,9 +161,12 @@ def last_record(block: bytes) -> Record | None:
     return last
 
 
-def assignments(snapshot: bytes | None, blocks: Iterable[bytes]) -> tuple[Assignment, ...]:
+def assignments(
+    snapshot: bytes | None, blocks: Iterable[bytes], read_config: ReadConfig | None = None
+) -> tuple[Assignment, ...]:
     """Return the streams that the meta group knows: those of its snapshot, changed by the log after it.
 
+    With ``read_config``, each has its configuration.
     ``blocks`` are the contents of ``msgs/N.blk`` in the order of N. Raises ``RaftStateError``, also where entries are
     missing between the two: a running server makes a new snapshot, and then removes what the log had before it.
     """
@@ -168,7 +175,7 @@ def assignments(snapshot: bytes | None, blocks: Iterable[bytes]) -> tuple[Assign
     is_joined = False
     if snapshot is not None:
         index, data = _snapshot(snapshot)
-        known = _decode_streams(data)
+        known = _decode_streams(data, read_config)
     for block in blocks:
         if block and not is_readable(block):
             raise RaftStateError("the log of the meta group is encrypted or corrupt")
@@ -181,9 +188,9 @@ def assignments(snapshot: bytes | None, blocks: Iterable[bytes]) -> tuple[Assign
             is_joined = True
             for kind, data in entries:
                 if kind == _Entry.NORMAL:
-                    _apply(known, data)
+                    _apply(known, data, read_config)
                 elif kind in _SNAPSHOTS:
-                    known = _decode_streams(data)
+                    known = _decode_streams(data, read_config)
     return tuple(known.values())
 
 
@@ -214,16 +221,16 @@ def _entries(message: bytes) -> Iterator[tuple[int, bytes]]:
         at += size
 
 
-def _decode_streams(data: bytes) -> dict[tuple[str, str], Assignment]:
+def _decode_streams(data: bytes, read_config: ReadConfig | None) -> dict[tuple[str, str], Assignment]:
     if not data:
         return {}
     try:
         found = msgspec.json.decode(s2.decode(data, LARGEST_STATE), type=tuple[_Stream, ...])
+        return {(each.account, each.stream): each for each in (_assignment(stream, read_config) for stream in found)}
     except s2.S2Error as error:
         raise RaftStateError(f"the snapshot cannot be decompressed: {error}") from None
     except NOT_JSON as error:
         raise RaftStateError(f"the snapshot is not valid: {error}") from None
-    return {_key(each): _assignment(each) for each in found}
 
 
 def _account(client: _Client | None) -> str:
@@ -231,32 +238,31 @@ def _account(client: _Client | None) -> str:
     return (client.svc or client.acc) if client is not None else ""
 
 
-def _key(stream: _Stream) -> tuple[str, str]:
-    return _account(stream.client), stream.stream.name
-
-
-def _assignment(stream: _Stream, consumers: tuple[str, ...] = ()) -> Assignment:
+def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
+    config = msgspec.json.decode(stream.stream, type=_Config)
     durable = tuple(each.name for each in stream.Consumers or () if each.consumer and each.consumer.durable_name)
     return Assignment(
         account=_account(stream.client),
-        stream=stream.stream.name,
-        replicas=max(1, stream.stream.num_replicas),
-        storage=stream.stream.storage,
+        stream=config.name,
+        replicas=max(1, config.num_replicas),
+        storage=config.storage,
         peers=(stream.group.peers or ()) if stream.group else (),
-        consumers=durable or consumers,
-        is_mirror=stream.stream.mirror is not None,
+        consumers=durable,
+        is_mirror=config.mirror is not None,
+        config=read_config(bytes(stream.stream), config.name) if read_config is not None else None,
     )
 
 
-def _apply(known: dict[tuple[str, str], Assignment], data: bytes) -> None:
+def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: ReadConfig | None) -> None:
     """Apply one entry of the meta group's log; unknown operations and damaged entries change nothing."""
     operation, rest = data[0] if data else -1, data[1:]
     try:
         if operation in {_Operation.ASSIGN_STREAM, _Operation.UPDATE_STREAM, _Operation.REMOVE_STREAM}:
-            stream = msgspec.json.decode(rest, type=_Stream)
-            before = known.pop(_key(stream), None)
+            stream = _assignment(msgspec.json.decode(rest, type=_Stream), read_config)
+            before = known.pop((stream.account, stream.stream), stream)
             if operation != _Operation.REMOVE_STREAM:
-                known[_key(stream)] = _assignment(stream, before.consumers if before else ())
+                consumers = stream.consumers or before.consumers
+                known[stream.account, stream.stream] = msgspec.structs.replace(stream, consumers=consumers)
             return
         if operation == _Operation.ASSIGN_COMPRESSED_CONSUMER:
             rest = s2.decode_stream(rest, LARGEST_STATE)

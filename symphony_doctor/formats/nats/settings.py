@@ -24,6 +24,7 @@ from symphony_doctor.model.configuration import (
     ConfigProblem,
     JetStreamBlock,
     Listen,
+    MonitoringListen,
     NatsConfig,
     ResolverBlock,
     RouteAddress,
@@ -105,7 +106,20 @@ def nats_settings(
             for each in pitfalls(config)
         ),
         unknown=tuple(_unknown(without_variables(config), ())),
+        monitoring=_monitoring(config),
     )
+
+
+def _monitoring(config: Map) -> MonitoringListen | None:
+    """Return the monitoring port. Without a host of its own, it listens on that of the client port (opts.go)."""
+    base, client = _located(config, str, "http_base_path"), _listen(config, DEFAULT_CLIENT_PORT)
+    for name in ("http", "http_port", "monitor_port", "https", "https_port"):
+        value = _find(config, name)
+        host, _, port = str(value.value if isinstance(value, Scalar) else "").rpartition(":")
+        if port.isascii() and port.isdigit() and len(port) < _MOST_DIGITS and int(port):
+            own = _specific(host.strip("[]")) if host or client is None else client.host
+            return MonitoringListen(own, int(port), name.startswith("https"), base.value if base else "")
+    return None
 
 
 def _is_known(value: Value | None) -> bool:
@@ -141,8 +155,14 @@ def _certificate_files(config: Map) -> Iterator[CertificateFile]:
             holds_key = key is not None and key.value == certificate.value
             is_verified = _find(tls, "insecure") is None
             authorities = _located(tls, str, "ca_file") if is_verified else None
+            verifies = _located(tls, bool, "verify", "verify_and_map")
             yield CertificateFile(
-                port, certificate.value, certificate.where, holds_key, authorities.value if authorities else ""
+                port,
+                certificate.value,
+                certificate.where,
+                holds_key,
+                authorities.value if authorities else "",
+                key.value if key and verifies and verifies.value else "",
             )
 
 

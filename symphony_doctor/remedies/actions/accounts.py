@@ -21,7 +21,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.identity import Token
-from symphony_doctor.remedies.access import system_account
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.remedies.actions._words import (
     account_words,
     location_of,

@@ -13,8 +13,8 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Replica
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.prediction import Prediction
-from symphony_doctor.remedies.access import system_account
 from symphony_doctor.remedies.actions._words import (
     SETTLE,
     answer_of,

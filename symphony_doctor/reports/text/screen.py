@@ -13,6 +13,7 @@ from rich.cells import cell_len
 
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
+from symphony_doctor.reports._coverage import access_words
 from symphony_doctor.reports._problems import Problem, Repair, foremost, problems_of, related_words
 from symphony_doctor.reports._summary import (
     Line,
@@ -69,14 +70,19 @@ def to_screen(report: Report, *, width: int = 80, color: bool = False, verbosity
 
 def _fill(page: _Page, report: Report, *, verbose: bool) -> None:
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
+    if words := access_words(report):
+        page.wrap([(f"Access: {words}", "dim")], hanging=8)
+    start = page.height if words else 0
     for text in access_problems(report):
         page.blank()
         page.wrap([("ACCESS  ", _STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
     problems = problems_of(report, verbose=verbose)
     at_risk = [problem for problem in problems if problem.code.startswith(_DATA_AT_RISK) and not problem.is_note]
     page.problems(at_risk, verbose=verbose)
-    if areas := areas_of(report):
-        page.blank()
+    # the verdict names the next step; a hint at a further option would compete with it
+    if areas := [each for each in areas_of(report) if not (report.next_command and each.is_optional)]:
+        if page.height != start:
+            page.blank()
         page.areas(areas)
     if verbose and report.overview.nodes:
         page.blank()
@@ -112,6 +118,11 @@ class _Page:
             "".join(Style.parse(style).render(text) if style else text for text, style in line) + "\n"
             for line in self._lines
         )
+
+    @property
+    def height(self) -> int:
+        """Return the number of lines so far."""
+        return len(self._lines)
 
     def add(self, *spans: Span) -> None:
         """Add one line, however long."""
@@ -152,10 +163,12 @@ class _Page:
         self._lines.append(tuple(line))
 
     def verdict(self, judged: Verdict, *, verbose: bool) -> None:
-        """Add the last line; it names the option for more where that fits."""
+        """Add the end of the report; it names the option for details where that fits."""
         hints = (" (-v lists them)", " (-v)") if judged.has_skipped and not verbose else ()
         fitting = (hint for hint in hints if cell_len(judged.text) + len(hint) < self._width)
         self.wrap([(f"{judged.text}{next(fitting, '')}.", _verdict_style(judged))])
+        if judged.more:
+            self.add((judged.more, "bold"))
 
     def notices(self, lines: Iterable[Line]) -> None:
         """Add what is known besides the findings."""

@@ -7,11 +7,13 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from symphony_doctor.formats.symphony_config import storage_location
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import Search, directories_in
 from symphony_doctor.sources.discovery.systemd import units
 from symphony_doctor.sources.files.reading import list_directory, read_file
-from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES
+from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory
+from symphony_doctor.sources.node_environment import LocalServers, local_instance
 
 _PROGRAM = re.compile(r"symphony(?!-doctor)[\w.-]*")
 _INTERPRETERS = re.compile(r"(java|node|python[\d.]*|sh|bash|env)")
@@ -30,6 +32,22 @@ def find_local(root: Path, home: Path | None, working: Path) -> Search:
         _usual(search, home / "symphony", "common directory")
     _usual(search, working, "the current directory")
     return search
+
+
+def configuration_of(data: Path) -> Path | None:
+    """Return the directory of the node of this machine that keeps its data in ``data``, if there is exactly one."""
+    servers, real = LocalServers(), os.path.realpath(data)
+
+    def uses(node: NodeDirectory) -> bool:
+        instance = local_instance(node, servers)
+        symphony, nats = (read_file(each, CONFIG_LIMIT) for each in (node.symphony_config, node.nats_config))
+        location = storage_location(symphony.value) if isinstance(symphony, Seen) else ""
+        bases = (instance.working_directory if instance else "", location)
+        is_named = isinstance(nats, Seen) and os.fsencode(f"{data.absolute()}/") in nats.value
+        return is_named or any(each.startswith("/") and os.path.realpath(each) == real for each in bases)
+
+    found = [each.node.directory for each in find_local(Path("/"), None, Path.cwd()).found if uses(each.node)]
+    return found[0] if len(found) == 1 else None
 
 
 def _usual(search: Search, directory: Path, why: str) -> None:

@@ -20,7 +20,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.connection import Connection, RefusedError, connect
 from symphony_doctor.sources.nats.credentials import Credentials
-from symphony_doctor.sources.nats.greetings import Greetings, unreachable_address
+from symphony_doctor.sources.nats.finder import ServerFinder
 from symphony_doctor.sources.nats.resolver import (
     account_connections,
     answering,
@@ -35,6 +35,7 @@ from symphony_doctor.sources.progress import INTERRUPTED
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.task_group import TaskGroup
 
+_LIST = "$SYS.REQ.CLAIMS.LIST"
 _SILENT = Missing.of(Reason.REQUEST_TIMED_OUT, "CLAIMS.LIST")
 _NOT_ALLOWED = Missing.of(Reason.NOT_ALLOWED, "CLAIMS.LIST")
 
@@ -56,10 +57,9 @@ class _Reached(Struct, frozen=True):
 
 
 async def query_servers(
-    addresses: Iterable[Address],
+    finder: ServerFinder,
     credentials: Credentials,
     reading: Reading,
-    greetings: Greetings,
     seconds: float,
     tell: Told,
 ) -> list[Observation]:
@@ -68,8 +68,8 @@ async def query_servers(
     ``tell`` is given what a server says of itself as soon as it is there.
     """
     async with TaskGroup() as together, Session() as own:
-        inquiry = _Inquiry(together, reading.session or own, credentials, reading, greetings, seconds, tell)
-        return await inquiry.run(tuple(addresses))
+        inquiry = _Inquiry(together, reading.session or own, credentials, reading, finder, seconds, tell)
+        return await inquiry.run()
 
 
 class _Inquiry:
@@ -81,7 +81,7 @@ class _Inquiry:
         session: Session,
         credentials: Credentials,
         reading: Reading,
-        greetings: Greetings,
+        finder: ServerFinder,
         seconds: float,
         tell: Told,
     ) -> None:
@@ -89,7 +89,7 @@ class _Inquiry:
         self._session = session
         self._credentials = credentials
         self._reading = reading
-        self._greetings = greetings
+        self._finder = finder
         self._seconds = seconds
         self._tell = tell
         self._connections: list[Connection] = []
@@ -100,23 +100,18 @@ class _Inquiry:
         self._greeted: set[str] = set()
         self._advertised: set[str] = set()
 
-    async def run(self, addresses: tuple[Address, ...]) -> list[Observation]:
+    async def run(self) -> list[Observation]:
         do, seconds = self._reading.control.do, self._seconds
         # with pauses, the time that is left is unknown
         seconds = 0.0 if self._reading.pacer.is_gentle else seconds
-        reaching = [
-            self._tasks.begin(
-                each, do(each.who, "connecting", seconds, partial(self._reach, each), partial(_unreached, each))
-            )
-            for each in addresses
-        ]
+        reaching = self._tasks.begin("reach", self._reach_all(seconds))
         await self._settled(reaching)
         further = [
             self._tasks.begin(("further", each), self._further(*way, each)) for each, way in self._ways().items()
         ]
         early = answering(self._heard)
         holders, clients = await asyncio.gather(self._holders(), self._clients())
-        reached = await asyncio.gather(*reaching)
+        reached = await reaching
         if further:
             await do(
                 "other servers", "connecting through known servers", seconds, partial(_all, further), lambda _: None
@@ -124,14 +119,14 @@ class _Inquiry:
         # those that were heard late
         more_holders, more_clients = await asyncio.gather(self._holders(early), self._clients(early))
         holders, clients = holders | more_holders, clients | more_clients
-        self._asked = {key: _with_clients(each, clients.get(key)) for key, each in self._asked.items()}
+        self._asked = {key: each.with_clients(clients.get(key)) for key, each in self._asked.items()}
         await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, holders), lambda _: None)
         if self._pack is None:
             why = next((each.connection for each in reached if isinstance(each.connection, Missing)), None)
             pack = ResolverPack(why or Missing.of(Reason.NOT_GIVEN, detail="server that responds"))
         else:
             pack = await do("resolvers", "reading account JWTs", seconds, partial(_one, self._pack), ResolverPack)
-        is_restricted = bool(self._connections) and all(each.names is not None for each in self._connections)
+        is_restricted = bool(self._connections) and not any(each.permits(_LIST) for each in self._connections)
         silent = INTERRUPTED if self._reading.control.is_over else _NOT_ALLOWED if is_restricted else _SILENT
         reached = [each if each.answers is None else self._completed(each) for each in reached]
         return [pack, *_attributed(reached, self._asked, holders, silent)]
@@ -171,19 +166,33 @@ class _Inquiry:
             else reached
         )
 
-    async def _reach(self, address: Address) -> _Reached:
+    async def _reach_all(self, seconds: float) -> list[_Reached]:
+        do = self._reading.control.do
+        reaching = [
+            self._tasks.begin(
+                ("reach", each.address),
+                do(each.who, "logging in", seconds, partial(self._reach, each), partial(_Reached, each)),
+            )
+            async for each in self._finder.results()
+        ]
+        return await asyncio.gather(*reaching)
+
+    async def _reach(self, greeted: ServerAnswers) -> _Reached:
         deadline = self._reading.pacer.deadline(self._seconds)
-        greeted = await self._greetings.of(address)
         if isinstance(greeted.greeting, Missing):
             return self._failed(greeted, greeted.greeting)
         self._greeted.add(greeted.greeting.value.server_id)
         self._advertised.update(greeted.greeting.value.connect_urls)
         try:
             connection = await self._session.connection(
-                greeted.address, self._credentials, greeted.greeting.value, deadline
+                greeted.address, self._credentials, greeted.greeting.value, deadline, is_given=greeted.is_given
             )
         except RefusedError as refused:
             return self._failed(greeted, refused.missing)
+        if connection.greeting.server_name != greeted.server_name:
+            # a load balancer: this connection has reached another server than the greeting
+            greeted = replace(greeted, greeting=Seen(connection.greeting, greeted.address), certificates=())
+            self._greeted.add(connection.server_id)
         connection.record = self._reading.record
         self._connections.append(connection)
         if self._pack is None:
@@ -194,10 +203,10 @@ class _Inquiry:
             self._hear(server_id, replace(heard, address=greeted.address, directory=greeted.directory))
 
         by_way = self._tasks.has(("server", server_id))
-        answers = await self._asking(connection, server_id, deadline, told, address.who)
+        answers = await self._asking(connection, server_id, deadline, told, greeted.who)
         if by_way and isinstance(answers.server, Missing):
             # the server that it was asked by way of lost its route to it
-            answers = await ask(connection, server_id, self._reading, deadline, told, address.who)
+            answers = await ask(connection, server_id, self._reading, deadline, told, greeted.who)
         self._asked[server_id] = answers
         return _Reached(greeted, connection, answers)
 
@@ -218,11 +227,8 @@ class _Inquiry:
             self._reading.control.progress.finds(heard.server, heard.routes)
         self._tell(heard)
 
-    async def _settled(self, reaching: Collection[asyncio.Task[_Reached]]) -> None:
+    async def _settled(self, every: asyncio.Task[list[_Reached]]) -> None:
         """Wait for all; but once a server was heard, no longer than a moment for the others."""
-        if not reaching:
-            return
-        every = self._tasks.begin("every", asyncio.wait(reaching))
         heard = self._tasks.begin("heard", self._any_heard.wait())
         await asyncio.wait({every, heard}, return_when=asyncio.FIRST_COMPLETED)
         await asyncio.wait({every}, timeout=SETTLED)
@@ -252,13 +258,13 @@ class _Inquiry:
 
         Only credentials that sign are shown to it: a password would be given away.
         """
-        if self._credentials.creds_file is None and self._credentials.nkey_file is None:
+        if not self._credentials.signs:
             return None
         addresses = [Address(*parsed) for url in sorted(self._advertised) if (parsed := route_address(url)) is not None]
         within = Deadline.after(min(REFUSING, deadline.remaining))
         try:
             async with asyncio.timeout(within.remaining):
-                async for address, greeting in self._greetings.as_they_come(addresses):
+                async for address, greeting in self._finder.greetings.as_they_come(addresses):
                     if greeting.server_id != server_id:
                         continue
                     try:
@@ -277,17 +283,6 @@ async def _all(tasks: Iterable[asyncio.Task[None]]) -> None:
 
 async def _one(task: asyncio.Task[ResolverPack]) -> ResolverPack:
     return await task
-
-
-def _unreached(address: Address, missing: Missing) -> _Reached:
-    return _Reached(unreachable_address(address, missing), missing)
-
-
-def _with_clients(answered: ServerAnswers, clients: tuple[tuple[str, int], ...] | None) -> ServerAnswers:
-    if clients is None or isinstance(answered.server, Missing):
-        return answered
-    server = replace(answered.server, value=replace(answered.server.value, account_connections=clients))
-    return replace(answered, server=server)
 
 
 def _attributed(
@@ -322,6 +317,7 @@ def _attributed(
                     certificates=each.greeted.certificates,
                     address=each.greeted.address,
                     directory=each.greeted.directory,
+                    is_found=each.greeted.is_found,
                     greeting=each.greeted.greeting,
                     resolver_accounts=holders.get(why.server_id, silent),
                 )

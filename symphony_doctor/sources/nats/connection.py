@@ -1,4 +1,4 @@
-"""One connection of the system account, and the requests it makes."""
+"""One connection to a server, and the requests it makes."""
 
 from __future__ import annotations
 
@@ -13,15 +13,19 @@ from typing import Any, TypeVar
 import msgspec
 import nats
 import nats.errors
+from msgspec.structs import replace
 from nats.aio.client import Client
 from nats.aio.transport import TcpTransport, Transport
 
+from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sign_in
+from symphony_doctor.sources.nats.info import Info, greeting_of
 from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
+from symphony_doctor.sources.nats.own_users import USER_INFO
 from symphony_doctor.sources.reading import Record
 
 OWN_NAME = "symphony-doctor"
@@ -38,6 +42,8 @@ logging.getLogger("asyncio").addFilter(lambda record: "eof_received" not in reco
 
 MOST = 256 * 1024 * 1024
 """Bytes that one connection may bring in one diagnosis; 50,000 streams with their configuration are a quarter of it."""
+
+_PING_VARZ = "$SYS.REQ.SERVER.PING.VARZ"
 
 _PING_SHARE = 0.2
 """Of the time for a server, after which a kept connection without a PONG is replaced."""
@@ -111,10 +117,9 @@ class _Client(Client):
         """Forget the nkey seed, which the client would keep as long as the connection lasts."""
         self._nkeys_seed_str = None
 
-    @property
-    def server_id(self) -> str:
-        """Return the id of the server in its INFO."""
-        return str(self._server_info["server_id"])
+    def greeting(self, *, tls_first: bool) -> Greeting:
+        """Return the INFO of the server that this connection has reached."""
+        return greeting_of(msgspec.convert(self._server_info, Info), tls_first=tls_first)
 
 
 class RefusedError(Exception):
@@ -132,7 +137,7 @@ async def connect(
     greeting: Greeting,
     deadline: Deadline,
 ) -> AsyncIterator[Connection]:
-    """Connect to one server and prove that the credentials are the system account's.
+    """Connect to one server and ask which account the user belongs to.
 
     Raises ``RefusedError``: denied, timed out or unreachable.
     """
@@ -160,8 +165,7 @@ async def _open(
     if greeting.tls_required:
         options["tls"] = credentials.tls.context(address)
         options["tls_handshake_first"] = greeting.tls_first
-    if credentials.creds_file is not None:
-        options |= sign_in(credentials.creds_file, credentials.claims)
+    options |= sign_in(credentials)
     for name in ("user", "password", "token"):
         if (value := getattr(credentials, name)) is not None:
             options[name] = value
@@ -179,21 +183,25 @@ async def _open(
                 error_cb=client.notice,
             )
             client.forget_seed()
-            return await _introduce(client, address, credentials, greeting.server_name)
+            return await _introduce(client, address, credentials, client.greeting(tls_first=greeting.tls_first))
     except TimeoutError:
         raise RefusedError(Missing.of(Reason.TIMED_OUT, address, "during the login")) from None
     except Exception as error:  # noqa: BLE001 - the client trusts INFO: any type of value in it can end in any error
         raise RefusedError(_refusal(error, address, credentials)) from None
 
 
-async def _introduce(client: _Client, address: str, credentials: Credentials, server_name: str) -> Connection:
-    asking = asyncio.ensure_future(client.request("$SYS.REQ.USER.INFO", b"", timeout=3600))
+async def _introduce(client: _Client, address: str, credentials: Credentials, greeting: Greeting) -> Connection:
+    known = Connection(client, address, greeting, credentials.account, credentials)
+    if not known.permits(USER_INFO):
+        return known
+    asking = asyncio.ensure_future(client.request(USER_INFO, b"", timeout=3600))
     denied = asyncio.ensure_future(client.denied.wait())
     try:
         await asyncio.wait({asking, denied}, return_when=asyncio.FIRST_COMPLETED)
         if not asking.done():
             # many operators allow monitoring tools $SYS.REQ.SERVER.PING.> alone
-            return Connection(client, address, client.server_id, "", credentials, {client.server_id: server_name})
+            only_ping = Permissions(Subjects(("$SYS.REQ.SERVER.PING.>",)))
+            return Connection(client, address, greeting, "", replace(credentials, permissions=only_ping))
         reply = asking.result()
         envelope = msgspec.json.decode(reply.data, type=Envelope[UserInfo])
     except nats.errors.NoRespondersError:
@@ -205,9 +213,10 @@ async def _introduce(client: _Client, address: str, credentials: Credentials, se
     finally:
         asking.cancel()
         denied.cancel()
-    account = envelope.data.account if envelope.data else ""
+    user = envelope.data or UserInfo()
     # which server this is says its INFO: another one of the cluster may answer USER.INFO (seen of 2.10)
-    return Connection(client, address, client.server_id, account, credentials)
+    permitted = replace(credentials, permissions=user.permissions or credentials.permissions)
+    return Connection(client, address, greeting, user.account, permitted)
 
 
 def _not_system(address: str, credentials: Credentials, account: str) -> Missing:
@@ -222,7 +231,8 @@ def _refusal(error: BaseException, address: str, credentials: Credentials) -> Mi
     if "auth" in text and claims is not None and claims.expires_at is not None and claims.expires_at <= time.time():
         return Missing.of(Reason.CREDENTIALS_EXPIRED, address, name=credentials.label)
     if isinstance(error, nats.errors.AuthorizationError) or "authorization" in text or "authentication" in text:
-        return Missing.of(Reason.CREDENTIALS_REFUSED, address, name=credentials.label)
+        reason = Reason.CREDENTIALS_REFUSED if credentials.made is None else Reason.IDENTITY_REFUSED
+        return Missing.of(reason, address, name=credentials.label)
     if isinstance(error, ssl.SSLCertVerificationError):
         return Missing.of(Reason.NO_CONNECTION, address, _unverified(error, credentials))
     if isinstance(error, ssl.SSLError):
@@ -246,9 +256,9 @@ _NO_ISSUER = frozenset({2, 18, 19, 20, 21})
 
 
 class Connection:
-    """A connection of the system account to one server.
+    """A connection to one server. ``greeting`` is that server's: behind a load balancer, it differs each time.
 
-    ``names`` are given where the user may only send requests to all servers: by id, the names of those that are known.
+    ``names`` are set where the user may only send requests to all servers: by id, the names of those that are known.
     ``record`` is given every answer.
     """
 
@@ -256,18 +266,24 @@ class Connection:
         self,
         client: _Client,
         address: str,
-        server_id: str,
-        account: str,
+        greeting: Greeting,
+        account: str | None,
         credentials: Credentials,
-        names: dict[str, str] | None = None,
     ) -> None:
         self._client = client
         self._credentials = credentials
         self.address = address
-        self.server_id = server_id
-        self.account = account
-        self.names = names
+        self.greeting = greeting
+        self.server_id = greeting.server_id
+        self.account = account or ""
+        is_restricted = not self.permits(f"$SYS.REQ.SERVER.{self.server_id}.VARZ")
+        self.names = {self.server_id: greeting.server_name} if is_restricted else None
         self.record: Record | None = None
+
+    def permits(self, subject: str) -> bool:
+        """Tell whether the user may send a request to a subject, and receive the reply."""
+        rights, inbox = self._credentials.permissions, self._credentials.inbox_prefix or "_INBOX"
+        return rights.publish.permits(subject) and rights.subscribe.permits(f"{inbox}.x.*")
 
     async def resume(self, deadline: Deadline) -> bool:
         """Tell whether another diagnosis can use the connection: a firewall may have dropped it without notice."""
@@ -297,6 +313,9 @@ class Connection:
         subject = f"$SYS.REQ.SERVER.{'PING' if self.names is not None else server_id}.{endpoint}"
         options |= self._filter(server_id)
         body = msgspec.json.encode(options) if options else b""
+        if not self.permits(subject):
+            # every monitoring user may ask for VARZ
+            return Missing.of(Reason.NOT_ALLOWED, endpoint) if self.permits(_PING_VARZ) else self._not_system()
         missing: Missing
         try:
             # none once it is over: a server that answers at once could go on for ever, page after page
@@ -308,10 +327,7 @@ class Connection:
         except (TimeoutError, nats.errors.TimeoutError):
             missing = Missing.of(Reason.REQUEST_TIMED_OUT, endpoint)
         except nats.errors.NoRespondersError:
-            if server_id == self.server_id:
-                missing = _not_system(self.address, self._credentials, f"account {self.account}")
-            else:
-                missing = Missing.of(Reason.NO_RESPONDER, endpoint)
+            missing = self._not_system() if server_id == self.server_id else Missing.of(Reason.NO_RESPONDER, endpoint)
         except NOT_JSON as error:
             missing = Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, f"an unexpected response: {error}")
         except (OSError, nats.errors.Error) as error:
@@ -322,6 +338,9 @@ class Connection:
             told = f"an error: {envelope.error.description}" if envelope.error else "no data"
             missing = Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, told)
         return missing
+
+    def _not_system(self) -> Missing:
+        return _not_system(self.address, self._credentials, f"account {self.account}" if self.account else "an account")
 
     def _filter(self, server_id: str) -> dict[str, bool | int | str]:
         """Return the options by which only one of all servers responds to a request."""
@@ -335,11 +354,13 @@ class Connection:
             raise msgspec.ValidationError("another server has the same name")
         return envelope
 
-    async def call(self, subject: str, deadline: Deadline) -> Evidence[bytes]:
-        """Ask a service on some subject, with an empty request."""
+    async def call(self, subject: str, deadline: Deadline, body: bytes = b"") -> Evidence[bytes]:
+        """Ask a service on some subject."""
+        if not self.permits(subject):
+            return Missing.of(Reason.NOT_ALLOWED, subject)
         missing: Missing
         try:
-            reply = await self._client.request(subject, b"", timeout=max(0.001, deadline.remaining))
+            reply = await self._client.request(subject, body, timeout=max(0.001, deadline.remaining))
         except (TimeoutError, nats.errors.TimeoutError):
             missing = Missing.of(Reason.REQUEST_TIMED_OUT, subject)
         except nats.errors.NoRespondersError:
@@ -353,9 +374,16 @@ class Connection:
         return missing
 
     async def gather(
-        self, subject: str, enough: Callable[[list[bytes]], bool], deadline: Deadline, body: bytes = b""
+        self,
+        subject: str,
+        enough: Callable[[list[bytes]], bool],
+        deadline: Deadline,
+        body: bytes = b"",
+        linger: float = 0.0,
     ) -> list[bytes]:
-        """Publish a request and collect replies until ``enough`` of them are there or time is over."""
+        """Publish a request. Collect replies until time is over, or ``linger`` seconds after there are ``enough``."""
+        if not self.permits(subject):
+            return []
         inbox = self._client.new_inbox()
         replies: list[bytes] = []
         # after an error, return the replies received so far
@@ -363,7 +391,9 @@ class Connection:
             subscription = await self._client.subscribe(inbox)
             await self._client.publish(subject, body, reply=inbox)
             with suppress(TimeoutError):
-                while not enough(replies):
+                while not (is_enough := enough(replies)) or linger:
+                    if is_enough and deadline.remaining > linger:
+                        deadline = Deadline.after(linger)
                     message = await subscription.next_msg(timeout=max(0.001, deadline.remaining))
                     if message.headers and message.headers.get("Status") == "503":
                         break

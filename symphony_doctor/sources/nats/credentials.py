@@ -7,16 +7,22 @@ import os
 import ssl
 import stat
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.nats import jwt, nkey
+from symphony_doctor.formats.nats.permissions import Permissions
+from symphony_doctor.formats.nats.seeds import MadeUser
 from symphony_doctor.model.command import path_argument, shell_line
-from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.sources.files.reading import read_file
 from symphony_doctor.sources.node.tokens import token_of
 
@@ -35,17 +41,37 @@ class Tls(Struct, frozen=True):
     key: Path | None = None
     forwarded: frozenset[str] = frozenset()
     """addresses of ``kubectl port-forward``: no certificate names them, and the API server identifies the pod"""
+    of_nodes: tuple[Path, ...] = ()
+    """certificates and CA certificates that the nodes of this machine are configured with: they are trusted, too"""
 
     def over(self, other: Tls) -> Tls:
         """Return this with what it lacks taken from another; a certificate comes with its own key."""
         mine = self if self.certificate is not None else other
         return Tls(self.authority or other.authority, mine.certificate, mine.key)
 
+    def with_nodes(self, configs: Iterable[NatsConfig]) -> Tls:
+        """Return this with the files of the nodes of this machine, in place of those that were not given."""
+        own = [each.client_tls for each in configs if each.client_tls is not None]
+        paths = tuple(Path(path) for each in own for path in (each.certificate, each.authorities) if path)
+        found = replace(self, of_nodes=paths)
+        pair = next((each for each in own if each.key), None)
+        if self.certificate is not None or pair is None:
+            return found
+        # routes use the same certificate as their client certificate
+        both = replace(found, certificate=Path(pair.certificate), key=Path(pair.key))
+        try:
+            both.context()
+        except InputError:
+            return found
+        return both
+
     def context(self, address: str = "") -> ssl.SSLContext:
         """Return the context of a connection that verifies. Raises ``InputError`` naming the file."""
-        versions = tuple(map(_written_at, (self.authority, self.certificate, self.key)))
-        files = Tls(self.authority, self.certificate, self.key)
-        return _context(files, versions, checks_name=address not in self.forwarded)
+        versions = tuple(map(_written_at, (self.authority, self.certificate, self.key, *self.of_nodes)))
+        # no certificate names loopback, where the node of this machine is
+        is_local = bool(self.of_nodes) and address.rpartition(":")[0] in LOOPBACK_HOSTS
+        checks_name = address not in self.forwarded and not is_local
+        return _context(replace(self, forwarded=frozenset()), versions, checks_name=checks_name)
 
 
 def _written_at(path: Path | None) -> int:
@@ -63,6 +89,13 @@ def _context(tls: Tls, _versions: tuple[int, ...], *, checks_name: bool) -> ssl.
     except (OSError, ValueError):
         raise InputError(f"{tls.authority} contains no CA certificate in PEM format") from None
     context.check_hostname = checks_name
+    for path in tls.of_nodes if tls.authority is None else ():
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        found = read_file(path, _LIMIT)
+        with suppress(OSError, ValueError):  # checks report a file that cannot be used
+            context.load_verify_locations(
+                cadata=found.value.decode("ascii", "ignore") if isinstance(found, Seen) else ""
+            )
     if tls.certificate is not None:
         try:
             context.load_cert_chain(tls.certificate, tls.key, password="")
@@ -87,6 +120,20 @@ class Credentials(Struct, frozen=True):
     tls: Tls = field(default_factory=Tls)
     claims: Token | None = None
     inbox_prefix: str = ""
+    made: MadeUser | None = None
+    """a user that the doctor has made from a seed"""
+    permissions: Permissions = field(default_factory=Permissions)
+    """as far as the JWT has them"""
+
+    @property
+    def account(self) -> str | None:
+        """Return the public key of the user's account, if it is known before a login."""
+        return self.made.account if self.made else self.claims.account if self.claims else None
+
+    @property
+    def signs(self) -> bool:
+        """Tell whether a login proves the user by a signature, which gives no secret to the server."""
+        return any(each is not None for each in (self.creds_file, self.nkey_file, self.made))
 
     def __repr__(self) -> str:
         """Show where they are from, never what they are."""
@@ -126,7 +173,8 @@ def creds_file(path: Path, option: str = "--creds") -> Credentials:
             f"{option}: {path} is not a valid credentials file: {user}. Expected a NATS USER JWT and a USER NKEY SEED "
             "block, as from `nsc generate creds` or `cirata nats credentials`"
         )
-    return Credentials(creds_file=path, label=str(path), claims=user)
+    permissions = user.permissions or Permissions()
+    return Credentials(creds_file=path, label=str(path), claims=token_of(user), permissions=permissions)
 
 
 def by_account(credentials: Iterable[Credentials]) -> dict[str, Credentials]:
@@ -138,7 +186,7 @@ def by_account(credentials: Iterable[Credentials]) -> dict[str, Credentials]:
     return found
 
 
-def _user(text: str) -> Token | str:
+def _user(text: str) -> jwt.Jwt | str:
     """Return the claims of a .creds file's user, or what is wrong with it, without a word of it."""
     try:
         user = jwt.decode(jwt.undecorated(text), "user")
@@ -149,10 +197,21 @@ def _user(text: str) -> Token | str:
         return "it contains no user seed"
     if not any(nkey.public_of_seed(seed) == user.subject for seed in seeds):
         return "its seed does not belong to its JWT"
-    return token_of(user)
+    return user
 
 
-def sign_in(path: Path, user: Token | None) -> dict[str, Callable[..., bytes | bytearray]]:
+def sign_in(credentials: Credentials) -> dict[str, Callable[..., bytes | bytearray]]:
+    """Return the options of the client for a user with a JWT; none for other credentials."""
+    made = credentials.made
+    if made is None:
+        return {} if credentials.creds_file is None else _from_file(credentials.creds_file, credentials.claims)
+    return {
+        "user_jwt_cb": lambda: bytearray(made.jwt.encode()),
+        "signature_cb": lambda nonce: base64.b64encode(nkey.sign(made.seed, nonce.encode())),
+    }
+
+
+def _from_file(path: Path, user: Token | None) -> dict[str, Callable[..., bytes | bytearray]]:
     """Return what the client asks for when it connects: the file is read for each answer, and not kept.
 
     The client's own reader looks for the end of a file for ever that has other words between its dashes.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -11,6 +12,7 @@ from symphony_doctor.model.certificate import Port, PortCertificate
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.hedging import first_of
 from symphony_doctor.sources.nats import info
 from symphony_doctor.sources.nats.credentials import Tls
 from symphony_doctor.sources.observation import Address, ServerAnswers
@@ -44,7 +46,8 @@ class Greetings:
                 yield found.address, found.greeting.value
 
     async def _read(self, address: Address) -> ServerAnswers:
-        found = await info.greet(address.host, address.port, Deadline.after(self._seconds), self._own)
+        greeting = partial(info.greet, address.host, address.port, Deadline.after(self._seconds), self._own)
+        found = await (greeting() if address.directory else first_of(greeting, self._seconds))
         return ServerAnswers(
             address.text,
             greeting=found.greeting,

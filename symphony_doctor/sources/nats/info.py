@@ -72,19 +72,24 @@ async def greet(
             return "the server requires TLS with a client certificate"
         if info.client_id is None:
             return "this is not the client port, but a different NATS port"
-        return Greeting(
-            server_name=info.server_name,
-            server_id=info.server_id,
-            version=info.version,
-            cluster=info.cluster,
-            jetstream=info.jetstream,
-            auth_required=info.auth_required,
-            tls_required=info.tls_required,
-            connect_urls=info.connect_urls or (),
-            tls_first=tls_first,
-        )
+        return greeting_of(info, tls_first=tls_first)
 
     return await _read(host, port, deadline, understand, own)
+
+
+def greeting_of(info: Info, *, tls_first: bool) -> Greeting:
+    """Return the greeting of a client port."""
+    return Greeting(
+        server_name=info.server_name,
+        server_id=info.server_id,
+        version=info.version,
+        cluster=info.cluster,
+        jetstream=info.jetstream,
+        auth_required=info.auth_required,
+        tls_required=info.tls_required,
+        connect_urls=info.connect_urls or (),
+        tls_first=tls_first,
+    )
 
 
 async def greet_route(host: str, port: int, deadline: Deadline) -> PortGreeting[RouteGreeting]:
@@ -98,7 +103,7 @@ async def greet_route(host: str, port: int, deadline: Deadline) -> PortGreeting[
             return RouteGreeting("", "", "", tls=True)
         if info.client_id is not None:
             return "this is not a route port, but a client port"
-        return RouteGreeting(info.server_name, info.server_id, info.cluster, tls=tls_first)
+        return RouteGreeting(info.server_name, info.server_id, info.cluster, tls_first, info.connect_urls or ())
 
     return await _read(host, port, deadline, understand)
 

@@ -84,6 +84,33 @@ class _StreamDetail(msgspec.Struct):
     stream_raft_group: str = ""
 
 
+class _Named(msgspec.Struct):
+    name: str
+
+
+class _ListedStream(_StreamDetail):
+    name: str = ""
+
+
+class _ApiError(msgspec.Struct):
+    err_code: Whole = 0
+
+
+class StreamList(msgspec.Struct):
+    """One page of ``$JS.API.STREAM.LIST``. ``missing`` are the streams whose leader did not respond."""
+
+    total: Whole = 0
+    limit: Whole = 0
+    streams: tuple[_ListedStream, ...] | None = ()
+    missing: tuple[str, ...] | None = ()
+    error: _ApiError | None = None
+
+    def __post_init__(self) -> None:
+        """Take the name of each stream from its configuration."""
+        for each in self.streams or ():
+            each.name = msgspec.json.decode(each.config, type=_Named).name
+
+
 class _AccountDetail(msgspec.Struct):
     name: str
     id: str = ""
@@ -244,6 +271,10 @@ class JszPages:
             before = {each.config.name: each for each in self._earlier.get(key, ())}
             self._streams += [_sharing(self._stream(key, each), before) for each in account.stream_detail or ()]
         return len(details)
+
+    def listed(self, account: str, page: StreamList) -> list[StreamState]:
+        """Return the streams on a page that the leaders have reported to a user of their account."""
+        return [self._stream(account, each) for each in page.streams or () if each.name not in (page.missing or ())]
 
     @property
     def needs_configs(self) -> bool:

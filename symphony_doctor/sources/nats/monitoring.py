@@ -9,6 +9,7 @@ from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 
 import msgspec
 
+from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.model.jetstream import (
@@ -60,6 +61,7 @@ class UserInfo(msgspec.Struct):
 
     user: str = ""
     account: str = ""
+    permissions: Permissions | None = None
 
 
 class _VarzCluster(msgspec.Struct):

@@ -34,13 +34,20 @@ class _AccountStatistics(msgspec.Struct):
     conns: answers.Whole = 0
 
 
-class _Statz(msgspec.Struct):
+class AccountStatz(msgspec.Struct):
+    """The statistics of the accounts that have clients on a server."""
+
     account_statz: tuple[_AccountStatistics, ...] | None = ()
+
+    @property
+    def connections(self) -> tuple[tuple[str, int], ...]:
+        """Return the number of clients of each account."""
+        return tuple(sorted((each.acc, each.conns) for each in self.account_statz or ()))
 
 
 class _Statistics(msgspec.Struct):
     server: answers.Identified
-    data: _Statz | None = None
+    data: AccountStatz | None = None
 
 
 class _AccountDetail(msgspec.Struct):
@@ -80,8 +87,7 @@ async def account_connections(
 
     def read(reply: bytes) -> tuple[str, tuple[tuple[str, int], ...]]:
         told = msgspec.json.decode(reply, type=_Statistics)
-        accounts = (told.data.account_statz if told.data else ()) or ()
-        return told.server.id, tuple(sorted((each.acc, each.conns) for each in accounts))
+        return told.server.id, told.data.connections if told.data else ()
 
     idle = {key for key, each in asked.items() if isinstance(each.server, Seen) and not each.server.value.connections}
     found = await _ask_all("$SYS.REQ.ACCOUNT.PING.STATZ", read, connections, asked, seconds, {*known, *idle})
@@ -120,7 +126,7 @@ async def _ask_all(
     alive = answering(asked).difference(known)
     deadline = Deadline.after(seconds)
     for connection in connections:
-        if connection.names is not None:
+        if not connection.permits(subject):
             continue
         answered = asked.get(connection.server_id)
         routes = answered.routes.value if answered and isinstance(answered.routes, Seen) else ()
@@ -163,7 +169,7 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
 
     If the request contains the digest of all its JWTs, a resolver sends only that empty reply.
     """
-    if connection.names is not None:
+    if not connection.permits("$SYS.REQ.CLAIMS.PACK"):
         return ResolverPack(Missing.of(Reason.NOT_ALLOWED, "CLAIMS.PACK"))
     session = reading.session
     known = session.tokens if session is not None else None

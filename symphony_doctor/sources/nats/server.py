@@ -1,4 +1,4 @@
-"""All that one server is asked of itself, by way of any connection of the system account."""
+"""All that one server is asked of itself."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -19,13 +19,14 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.partial_read import partly
 from symphony_doctor.sources.nats import jsz
 from symphony_doctor.sources.nats import monitoring as answers
-from symphony_doctor.sources.nats.connection import OWN_NAME, Connection
+from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.sources.nats.session import KnownConfigs
 from symphony_doctor.sources.observation import ServerAnswers
 from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.reading import Reading
 
 A = TypeVar("A")
+V = TypeVar("V")
 
 PAGE = 256
 """Accounts in one page of JSZ: the server holds a lock while it makes one."""
@@ -45,8 +46,25 @@ _APPLIES_WITHIN = 2.0
 _BETWEEN_LOOKS = 0.2
 
 
+class Way(Protocol):
+    """A way to the monitoring endpoints of servers: a connection of the system account, or an HTTP port."""
+
+    async def ask(
+        self,
+        server_id: str,
+        endpoint: str,
+        answer: type[A],
+        understand: Callable[[A], V],
+        deadline: Deadline,
+        *,
+        is_recorded: bool = True,
+        **options: bool | int | str,
+    ) -> Evidence[V]:
+        """Ask one server for one endpoint."""
+
+
 async def ask(
-    way: Connection,
+    way: Way,
     server_id: str,
     reading: Reading,
     deadline: Deadline,
@@ -93,7 +111,7 @@ async def ask(
     )
 
 
-async def _health(way: Connection, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[Health]:
+async def _health(way: Way, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[Health]:
     for _ in range(_MOST_HEALTH_CHECKS):
         async with pacer.round("HEALTHZ"):
             found = await way.ask(server_id, "HEALTHZ", answers.Healthz, _itself, deadline, details=True)
@@ -105,7 +123,7 @@ async def _health(way: Connection, server_id: str, pacer: Pacer, deadline: Deadl
 
 
 async def _lost_clients(
-    way: Connection, server_id: str, reading: Reading, deadline: Deadline
+    way: Way, server_id: str, reading: Reading, deadline: Deadline
 ) -> Evidence[tuple[LostClient, ...]]:
     def understand(connz: answers.Connz) -> tuple[LostClient, ...]:
         return answers.lost_clients(connz, reading.token, partial(mask, fingerprint=reading.fingerprint), OWN_NAME)
@@ -118,7 +136,7 @@ async def _lost_clients(
 _Raftz = dict[str, dict[str, answers.RaftGroup]]
 
 
-async def _raft_group(way: Connection, server_id: str, deadline: Deadline) -> Evidence[answers.RaftGroup | None]:
+async def _raft_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[answers.RaftGroup | None]:
     """Return the meta group as RAFTZ has it; ``None`` if the server has none."""
 
     def meta(raftz: _Raftz) -> answers.RaftGroup | None:
@@ -127,7 +145,7 @@ async def _raft_group(way: Connection, server_id: str, deadline: Deadline) -> Ev
     return await way.ask(server_id, "RAFTZ", _Raftz, meta, deadline, group="_meta_")
 
 
-async def _meta_group(way: Connection, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
+async def _meta_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
     """Return the meta group; where changes wait to be applied, ask again until one was, or for ``_APPLIES_WITHIN``."""
     first: answers.RaftGroup | None = None
     until = time.monotonic() + min(_APPLIES_WITHIN, deadline.remaining / 2)
@@ -148,7 +166,7 @@ async def _meta_group(way: Connection, server_id: str, deadline: Deadline) -> Ev
 
 
 async def _current_jetstream(
-    way: Connection, server_id: str, reading: Reading, deadline: Deadline, who: str
+    way: Way, server_id: str, reading: Reading, deadline: Deadline, who: str
 ) -> Evidence[JetStream]:
     """Return the streams. A session asks for their configurations only after the meta group has applied a change."""
     ask_for = partial(_jetstream, way, server_id, reading, deadline, who)
@@ -170,7 +188,7 @@ async def _current_jetstream(
     return found
 
 
-async def _applied_index(way: Connection, server_id: str, deadline: Deadline) -> int | None:
+async def _applied_index(way: Way, server_id: str, deadline: Deadline) -> int | None:
     """Return the last entry of the meta group that a server has applied; ``None`` if that is unknown.
 
     While it applies further entries, its configurations are those of no single one: the result is negative then.
@@ -183,7 +201,7 @@ async def _applied_index(way: Connection, server_id: str, deadline: Deadline) ->
 
 
 async def _jetstream(
-    way: Connection, server_id: str, reading: Reading, deadline: Deadline, who: str, pages: jsz.JszPages
+    way: Way, server_id: str, reading: Reading, deadline: Deadline, who: str, pages: jsz.JszPages
 ) -> Evidence[JetStream]:
     """Ask page after page; those that arrived are kept where the next one does not."""
     number = 0
@@ -212,7 +230,7 @@ async def _jetstream(
 
 
 async def _with_consumers(
-    way: Connection, server_id: str, found: JetStream, reading: Reading, deadline: Deadline
+    way: Way, server_id: str, found: JetStream, reading: Reading, deadline: Deadline
 ) -> JetStream:
     """Ask for the consumers of those pages that have any, as long as they are not too many."""
     counts = Counter[str]()

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Coroutine, Mapping
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Final, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 
 from msgspec import Struct
 
@@ -14,6 +14,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import StreamConfig
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.hedging import first_of
 from symphony_doctor.sources.nats.credentials import Credentials
 
 if TYPE_CHECKING:
@@ -58,19 +59,27 @@ class Session:
         await self._close(set(self._open))
 
     async def connection(
-        self, address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline
+        self, address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline, *, is_given: bool = False
     ) -> Connection:
-        """Return the connection to the server that has just greeted at an address. Raises ``RefusedError``."""
+        """Return the connection to the server that has just greeted at an address. Raises ``RefusedError``.
+
+        An address that ``is_given`` may be a load balancer's.
+        """
         from symphony_doctor.sources.nats.connection import connect  # noqa: PLC0415 - it imports the client
 
-        key = (address, credentials.label)
+        # users of several accounts can come from one file
+        key = (address, f"{credentials.label} {credentials.account}")
         self._used.add(key)
         kept = self._connections.get(key)
         if kept is not None and kept.server_id == greeting.server_id and await kept.resume(deadline):
             return kept
         await self._close({key})
         stack = self._open[key] = AsyncExitStack()
-        self._connections[key] = await stack.enter_async_context(connect(address, credentials, greeting, deadline))
+
+        def log_in() -> Coroutine[Any, Any, Connection]:
+            return stack.enter_async_context(connect(address, credentials, greeting, deadline))
+
+        self._connections[key] = await (first_of(log_in, deadline.seconds) if is_given else log_in())
         return self._connections[key]
 
     async def tidy(self) -> None:

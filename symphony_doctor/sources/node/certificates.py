@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.certificates import parse_pem, parse_signers
 from symphony_doctor.formats.position import FormatError
-from symphony_doctor.model.certificate import Certificate, CertificateFile, Port, PortCertificate, RouteTrust
+from symphony_doctor.model.certificate import Certificate, CertificateFile, ClientTls, Port, PortCertificate, RouteTrust
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 
@@ -44,6 +44,16 @@ def read_route_trust(
         return RouteTrust(str(certificate), (*own[:1], *signers), str(authorities), known)
     except FormatError:
         return None  # another rule reports a certificate that cannot be read
+
+
+def locate_client_tls(named: tuple[CertificateFile, ...], directory: Path, files: FileSystem) -> ClientTls | None:
+    """Return where the files of the client port are."""
+    file = next((each for each in named if each.port is Port.CLIENT and not each.holds_key), None)
+    if file is None:
+        return None
+    return ClientTls(
+        *(each and str(_locate(each, directory, files)) for each in (file.path, file.authorities, file.key))
+    )
 
 
 def _read(file: CertificateFile, directory: Path, files: FileSystem) -> PortCertificate:

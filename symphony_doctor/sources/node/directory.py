@@ -29,7 +29,7 @@ from symphony_doctor.sources.discovery.container import Container
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, UnreachedError
 from symphony_doctor.sources.files.partial_read import PartialRead, settle
 from symphony_doctor.sources.node.accounts import SMALL_LIMIT, ResolverDirectory
-from symphony_doctor.sources.node.certificates import read_certificates, read_route_trust
+from symphony_doctor.sources.node.certificates import locate_client_tls, read_certificates, read_route_trust
 from symphony_doctor.sources.node.paths import NodePaths
 from symphony_doctor.sources.node.store import AGAIN, StoreDirectory, unused_stores
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
@@ -72,6 +72,14 @@ class NodeDirectory(Struct, frozen=True):
     mounted_symphony: Path | None = None
     service: str = ""
     """the command that controls the node's service, with ``{action}`` for start, stop or restart"""
+    is_presumed: bool = False
+    """only a route names its host (``--ssh``)"""
+    failure: Missing | None = None
+    """why its host could not be read when the node was searched for"""
+    failed_until: float = 0.0
+    """until when that is believed, by the monotonic clock: a host that is down costs one timeout"""
+    working_directory: Path | None = None
+    """of its server, where a command that changes the node has determined it"""
 
     @property
     def nats_config(self) -> Path:
@@ -180,6 +188,7 @@ class NodeReader:
             instance=self._instance or over,
             host=self._host(),
             log_base=self._log_base,
+            is_presumed=self.node.is_presumed,
         )
 
     def _host(self) -> str:
@@ -246,7 +255,8 @@ class NodeReader:
             base = self._paths.base_of(named[0].path) if named else self.directory
             self._certificates = read_certificates(named, base, self.files)
             trust = read_route_trust(named, base, self.files)
-            self._nats = replace(self._nats, value=replace(self._nats.value, route_trust=trust))
+            client = locate_client_tls(named, base, self.files)
+            self._nats = replace(self._nats, value=replace(self._nats.value, route_trust=trust, client_tls=client))
 
     def _twice(self, path: Path, parse: Callable[[Path, Evidence[bytes]], Evidence[T]]) -> Evidence[T]:
         """Read a configuration, and once more where it has changed by the end of it.

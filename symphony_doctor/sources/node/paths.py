@@ -52,8 +52,8 @@ class NodePaths:
         path = PurePath(written)
         if path.is_absolute():
             return self._directory
-        bases = (self._here(each) for each in self._bases())
-        every = [*(each for each in bases if isinstance(each, Path) and not self._is_copy), self._directory]
+        bases = () if self._is_copy else map(self._here, self._bases())
+        every = [*(each for each in bases if isinstance(each, Path)), self._directory]
         found = (base for wanted in (path, path.parent) for base in every if self._files.exists(base / wanted))
         return next(found, self._directory)
 
@@ -107,14 +107,15 @@ class NodePaths:
         """Return the directory that exists, else where the server would create it; ``None`` if that is unknown."""
         own = self._container.outside(str(path), self._directory) if self._container is not None else None
         own = own or self._directory / path
+        if self._is_copy and self._is_directory(self._directory / path):
+            return own
         expected: Path | Missing | None = None
         for base in self._bases():
             here = self._here(base)
             found = self._here(base / path) if self._container is not None else here
             if isinstance(found, Path) and self._container is None:
                 found /= path
-            is_copied = self._is_copy and self._is_directory(self._directory / path)
-            if isinstance(found, Path) and self._is_directory(found) and not is_copied:
+            if isinstance(found, Path) and self._is_directory(found):
                 return found
             if expected is None and (base is self._working or (isinstance(here, Path) and self._is_directory(here))):
                 expected = found

@@ -8,6 +8,7 @@ this one does not know.
 from __future__ import annotations
 
 import asyncio
+import posixpath
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -15,15 +16,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import raft_state
-from symphony_doctor.formats.nats.raft_state import RaftStateError
+from symphony_doctor.formats.nats.raft_state import RaftStateError, ReadConfig
+from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Position, Store, StoredConsumer, StreamDirectory
-from symphony_doctor.model.next_start import configured_system_account
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.reason import Reason
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem, UnreachedError
 from symphony_doctor.sources.node.store import SAMPLE, block_names, last_record, unused_store
-from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers
+from symphony_doctor.sources.node.stream_configs import StreamConfigReader
+from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
 _SMALL: Final = 64 * 1024
 _LARGEST_SNAPSHOT: Final = 64 * 1024 * 1024
@@ -33,6 +36,8 @@ _MOST_STREAMS: Final = 1000
 """Streams whose consumers are listed."""
 _MOST_STORES: Final = 8
 """Further stores that a log can name."""
+_APPLIED_WITHIN: Final = 0.3
+"""Seconds within which a server creates or deletes the directory of a stream, after the meta group has decided so."""
 
 
 def is_needed(files: Iterable[NodeFiles], observations: Iterable[Observation]) -> bool:
@@ -65,6 +70,17 @@ def is_needed(files: Iterable[NodeFiles], observations: Iterable[Observation]) -
     )
 
 
+def is_unlisted(observations: Iterable[Observation]) -> bool:
+    """Tell whether a server runs that did not list its streams: the log of the meta group names them, too."""
+    every = list(observations)
+    answers = [each for each in every if isinstance(each, ServerAnswers)]
+    running = {each.server_id for each in answers if each.server_id is not None}
+    probes = (each.answer for each in every if isinstance(each, RouteProbe))
+    running |= {each.value.server_id for each in probes if isinstance(each, Seen) and each.value.server_id}
+    has_system = any(isinstance(each, UsedAccess) and each.means.is_system and not each.failure for each in every)
+    return not has_system and bool(running - {each.server_id for each in answers if isinstance(each.jetstream, Seen)})
+
+
 def _is_clustered(files: NodeFiles) -> bool:
     if isinstance(files.nats_config, Missing):
         return False
@@ -73,10 +89,17 @@ def _is_clustered(files: NodeFiles) -> bool:
 
 
 async def with_states(
-    nodes: Sequence[NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline
+    nodes: Sequence[NodeFiles],
+    file_systems: Mapping[str, FileSystem],
+    deadline: Deadline,
+    read_config: StreamConfigReader | None = None,
 ) -> list[NodeFiles]:
-    """Read the state of every store. What cannot be read is missing with its reason; nothing raises."""
+    """Read the state of every store. What cannot be read is missing with its reason; nothing raises.
+
+    ``read_config`` is given where servers run that cannot be asked for their streams.
+    """
     shared = _in_several(nodes)
+    read_assigned = partial(_read_assignments, read_config.answered if read_config is not None else None)
 
     async def each(chosen: Iterable[NodeFiles], read: Callable[[NodeFiles, FileSystem], Store]) -> list[Store]:
         return list(
@@ -92,13 +115,53 @@ async def with_states(
     present = [node for node in nodes if isinstance(node.store, Seen)]
     keep(present, await each(present, partial(_read_heads, shared)))
     newest = _newest(found.values())
-    keep(newest, await each(newest, _read_assignments))
+    keep(newest, await each(newest, read_assigned))
     rest = _with_more(found.values())
-    keep(rest, await each(rest, _read_assignments))
+    keep(rest, await each(rest, read_assigned))
+    if read_config is not None:
+        found = await _reconciled(found, file_systems, deadline)
     known = _assigned(found.values())
     unknown = [node for node in found.values() if _meta(node) is not None and _holds_more(node, known)]
     keep(unknown, await each(unknown, partial(_with_consumers, known)))
     return list(found.values())
+
+
+async def _reconciled(
+    nodes: Mapping[str, NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline
+) -> dict[str, NodeFiles]:
+    """Check once more for the directories on which the listing of a store and the log of the meta group disagree.
+
+    The log was read later. Streams may have been created, deleted or scaled in between.
+    """
+    metas = [meta for node in nodes.values() if (meta := _meta(node)) is not None and meta.assignments is not None]
+    assigned = max(metas, key=lambda each: each.index).assignments or () if metas else ()
+
+    async def reconciled(node: NodeFiles) -> NodeFiles:
+        listed, files = node.stream_directories, file_systems[node.directory]
+        name = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
+        if not metas or name is None or isinstance(listed, Missing) or listed.lacking is not None:
+            return node
+        held, peer = {(each.account, each.name): each for each in listed.value}, peer_id(name.value)
+        own = {(each.account, each.stream): each for each in assigned if each.storage == "file" and peer in each.peers}
+        doubtful = sorted(held.keys() ^ own.keys())[:_MOST_STREAMS]
+        if not doubtful:
+            return node
+        await asyncio.sleep(_APPLIED_WITHIN)
+        try:
+            kinds = await files.settle(
+                lambda: [files.kind(f"{listed.where}/{account}/streams/{stream}") for account, stream in doubtful],
+                deadline,
+            )
+        except (UnreachedError, TimeoutError):
+            return node
+        for key, kind in zip(doubtful, kinds, strict=True):
+            if kind is None and key[1]:
+                held.pop(key, None)
+            elif key not in held and kind == "directory":
+                held[key] = StreamDirectory(*key, own[key].config, None)
+        return replace(node, stream_directories=replace(listed, value=tuple(held[key] for key in sorted(held))))
+
+    return dict(zip(nodes, await asyncio.gather(*map(reconciled, nodes.values())), strict=True))
 
 
 async def _settled(
@@ -155,12 +218,8 @@ def _with_more(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
     ]
 
 
-def _system_account(node: NodeFiles) -> str | None:
-    return configured_system_account(node.nats_config.value) if isinstance(node.nats_config, Seen) else None
-
-
 def _read_heads(shared: Iterable[StreamDirectory], node: NodeFiles, files: FileSystem) -> Store:
-    store, system = node.store.get(), _system_account(node)
+    store, system = node.store.get(), node.system_account
     positions = tuple(
         Position(each.account, each.name, last.sequence, last.at)
         for each in shared
@@ -234,18 +293,20 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
     return Seen(MetaStore(system, size, ids, max(position, last), None), folder)
 
 
-def _read_assignments(node: NodeFiles, files: FileSystem) -> Store:
+def _read_assignments(read_config: ReadConfig | None, node: NodeFiles, files: FileSystem) -> Store:
     """Add the streams that the meta group knows; without them where they cannot be read."""
-    store, system = node.store.get(), _system_account(node)
+    store, system = node.store.get(), node.system_account
     if system is None or isinstance(store.meta, Missing):
         return store
-    found = read_assignments(f"{store.path}/{system}/_js_/_meta_", files)
+    found = read_assignments(f"{store.path}/{system}/_js_/_meta_", files, read_config)
     if isinstance(found, Missing):
         return store
     return replace(store, meta=Seen(replace(store.meta.value, assignments=found.value), store.meta.where))
 
 
-def read_assignments(folder: str, files: FileSystem) -> Evidence[tuple[Assignment, ...]]:
+def read_assignments(
+    folder: str, files: FileSystem, read_config: ReadConfig | None = None
+) -> Evidence[tuple[Assignment, ...]]:
     """Read the streams that the meta group in a folder knows."""
     _, name = _newest_snapshot(files.list_directory(f"{folder}/snapshots", MOST_ENTRIES))
     snapshot = files.read_file(f"{folder}/snapshots/{name}", _LARGEST_SNAPSHOT) if name else None
@@ -257,7 +318,7 @@ def read_assignments(folder: str, files: FileSystem) -> Evidence[tuple[Assignmen
         return lost
     contents = [each.value for each in blocks if isinstance(each, Seen)]
     try:
-        return Seen(raft_state.assignments(snapshot.value if snapshot else None, contents), folder)
+        return Seen(raft_state.assignments(snapshot.value if snapshot else None, contents, read_config), folder)
     except RaftStateError as error:
         return Missing.of(Reason.UNREADABLE, folder, str(error))
 
@@ -328,6 +389,7 @@ def _logged_stores(node: NodeFiles) -> tuple[str, ...]:
         if isinstance(node.store, Seen)
         else set()
     )
-    return tuple(dict.fromkeys(path for log in logs for path in log.store_directories if path not in known))[
-        :_MOST_STORES
-    ]
+    # the server logs a relative store_dir as it is written
+    working = node.instance.value.working_directory if isinstance(node.instance, Seen) else ""
+    logged = (posixpath.normpath(posixpath.join(working, path)) for log in logs for path in log.store_directories)
+    return tuple(dict.fromkeys(path for path in logged if path.startswith("/") and path not in known))[:_MOST_STORES]

@@ -87,6 +87,8 @@ def token_of(jwt: Jwt) -> Token:
         revocations=jwt.revocations,
         exports=jwt.exports,
         imports=_once(jwt.imports),
+        scoped_keys=jwt.scoped_keys,
+        key_salt=jwt.key_salt,
     )
 
 

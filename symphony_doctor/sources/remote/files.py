@@ -11,6 +11,7 @@ import errno
 import io
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -84,8 +85,8 @@ class RemoteLog(Struct, frozen=True):
 
 T = TypeVar("T")
 
-MOST_ROUNDS: Final = 16
-"""Rounds of one reading; configuration, what it names and what that holds are four."""
+MOST_ROUNDS: Final = 32
+"""Rounds of one reading. The unit of a node, its configuration and what that names take about ten."""
 
 FIRST_ASKED: Final = 1_000
 """Questions that are sent at once; of more some are sent first, and then as many as the host answers in a moment."""
@@ -127,6 +128,7 @@ class RemoteFiles:
         self._most = FIRST_ASKED
         self._wanted: dict[Query, None] = {}
         self._links: dict[str, str] = {}
+        self._listed_links: set[str] = set()
         self._is_watched = False
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
@@ -324,6 +326,7 @@ class RemoteFiles:
         self.facts = HostFacts()
         self._is_watched = False
         self._links.clear()
+        self._listed_links.clear()
 
     async def close(self) -> None:
         """End the connection."""
@@ -381,8 +384,11 @@ class RemoteFiles:
 
     def _note_links(self, directory: str, names: Iterable[str]) -> None:
         """Note which links in a directory that was listed lead out of it and of the node's."""
-        for name in names:
-            self._follows_out(f"{directory}/{name}")
+        for link in (f"{directory}/{name}" for name in names):
+            self._listed_links.add(link)
+            # all links take the same round, and only a read through one has to wait for it
+            with suppress(_NotHereYetError):
+                self._follows_out(link)
 
     def _follows_out(self, link: str) -> str | None:
         """Return where a link leads, and note it, if it is not trusted and leaves the node's directory and its own."""
@@ -417,11 +423,12 @@ class RemoteFiles:
             status = self._status("P", first)
             if status is not None and status.link:
                 self._follows_out(first)
-        if not self._links:
+        if not self._links and not self._listed_links:
             return None
         parts = key.split("/")
         ways = ("/".join(parts[:count]) for count in range(len(parts), 1, -1))
-        return next((self._links[way] for way in ways if way in self._links), None)
+        found = (self._follows_out(way) if way in self._listed_links else self._links.get(way) for way in ways)
+        return next(filter(None, found), None)
 
     def _failure(self, status: Status, where: str, expected: str) -> Missing:
         if status.kind in "nl":

@@ -62,6 +62,16 @@ def is_remote(text: str) -> bool:
     return text.startswith(SCHEME) or is_container(text)
 
 
+def is_host_name(text: str) -> bool:
+    """Tell whether a name from a file or a server is safe as the destination of ssh."""
+    return _HOST.fullmatch(f"[{text}]" if ":" in text else text) is not None
+
+
+def is_user_name(text: str) -> bool:
+    """Tell the same of the name of a user."""
+    return _USER.fullmatch(text) is not None
+
+
 def split_location(location: str) -> tuple[str, str]:
     """Return the host of a file, as the ``url`` of a host has it and empty for this machine, and its path there."""
     if not is_remote(location):

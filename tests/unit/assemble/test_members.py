@@ -40,7 +40,7 @@ def test_files_alone() -> None:
 def test_one_directory_of_three_tells_of_two_more() -> None:
     """One node's files name the others by their routes: the policy is that of three nodes."""
     made = cluster(files(3, "node1"), network=False)
-    assert names(made) == ["node1", "node2:6222", "node3:6222"]
+    assert names(made) == ["node1", "node2", "node3"]
     assert made.nodes[1].known_from == ("routes",)
     assert replicas_wanted(made.size) == 3
 
@@ -90,7 +90,7 @@ def test_an_address_that_most_nodes_list_is_a_node_that_is_down() -> None:
         answers(2, "node1"), answers(2, "node2"),
         probe("node3:6222", None),
     )  # fmt: skip
-    assert names(made) == ["node1", "node2", "node3:6222"]
+    assert names(made) == ["node1", "node2", "node3"]
     assert made.majority == 2
 
 

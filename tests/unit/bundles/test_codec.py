@@ -14,8 +14,10 @@ from msgspec import Struct
 from msgspec.structs import fields
 
 from symphony_doctor.bundles.codec import CodecError, codec
+from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.sources.observation import (
     GivenCredentials,
     GivenLog,
@@ -87,7 +89,7 @@ def test_any_observation_comes_back_equal(observation: Observation) -> None:
 
 EVERY = (
     NodeFiles, ServerAnswers, RouteProbe, PortProbe, ResolverPack, LoadBalancerFile, GivenLog, UiAnswers,
-    ServiceAnswer, GivenCredentials,
+    ServiceAnswer, GivenCredentials, UsedAccess, StreamListing,
 )  # fmt: skip
 
 

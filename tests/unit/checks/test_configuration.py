@@ -170,7 +170,7 @@ def test_cf001_fault_tells_how_to_look_at_the_file(tmp_path: Path) -> None:
     nats, symphony = found("CF001", tree.cluster())
     path = tree.directory("node2") / "nats.config"
     assert (nats.subject.kind, nats.subject.name) == ("file", "node2/nats.config")
-    assert nats.remedies[0].lines == (f"ls -l {path}", f"nats-server -t -c {path}")
+    assert nats.remedies[0].lines == (f"ls -l {path}",)
     assert symphony.remedies[0].lines == (f"ls -l {tree.directory('node3') / 'symphony.config'}",)
 
 

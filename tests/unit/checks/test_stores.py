@@ -100,7 +100,7 @@ def needing(level: int) -> Cluster:
 def test_js017_fault_the_server_is_too_old_for_a_stream() -> None:
     """One node went back to an older version."""
     finding = only("JS017", needing(2))
-    assert finding.title == "nats-server 2.11.11 on node2 is too old for KV_symphony_business_units"
+    assert finding.title == "NATS 2.11.11 on node2 is too old for KV_symphony_business_units"
     assert finding.remedies[0].title == "Upgrade node2 to the version of the other nodes, 2.15.1"
 
 

@@ -56,15 +56,16 @@ def test_a_user_is_made_of_a_seed_that_the_account_lists(tmp_path: Path, which: 
     seed = IDENTITY.symphony.seed if which == "its own" else IDENTITY.symphony_signing_seed
     reach = RepairAccess({}, {"node1": tmp_path})
     login = asyncio.run(log_in(Access(KEY, SUBJECTS), reach, cluster_with(tmp_path, seed), time.time()))
-    user, said = jwt.decode(login.jwt, kind="user"), claims(login.jwt)
+    assert login.made is not None
+    user, said = jwt.decode(login.made.jwt, kind="user"), claims(login.made.jwt)
     assert user.signature_valid
     assert (user.effective_account, user.issuer) == (KEY, nkey.public_of_seed(seed))
     assert user.expires_at is not None
     assert 0 < user.expires_at - time.time() <= LIFETIME <= 300
     assert said["nats"]["pub"] == {"allow": list(SUBJECTS)}
-    assert said["nats"]["sub"] == {"allow": [f"{login.inbox}.>"]}
+    assert said["nats"]["sub"] == {"allow": [f"{login.inbox_prefix}.>"]}
     assert seed not in repr(login)
-    assert login.seed not in repr(login)
+    assert login.made.seed not in repr((login, login.made))
     assert [each.name for each in tmp_path.iterdir()] == ["symphony.config"]
 
 
@@ -74,7 +75,8 @@ def test_the_seed_of_a_node_on_another_host_is_read_there(tmp_path: Path) -> Non
     reach = RepairAccess({}, {}, remote={"node1": shell})
     assert reach.can(KEY, cluster)
     login = asyncio.run(log_in(Access(KEY, SUBJECTS), reach, cluster, time.time()))
-    assert jwt.decode(login.jwt, kind="user").issuer == KEY
+    assert login.made is not None
+    assert jwt.decode(login.made.jwt, kind="user").issuer == KEY
 
 
 def test_no_key_of_the_account_no_user(tmp_path: Path) -> None:
@@ -99,4 +101,4 @@ def test_given_credentials_are_told_by_their_account(tmp_path: Path) -> None:
     given = by_account([creds_file(path)])
     assert list(given) == [KEY]
     login = asyncio.run(log_in(Access(KEY, SUBJECTS), RepairAccess(given, {}), healthy(), time.time()))
-    assert (login.credentials, login.jwt, login.seed) == (given[KEY], "", "")
+    assert login == given[KEY]

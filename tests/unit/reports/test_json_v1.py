@@ -66,6 +66,7 @@ def test_the_keys_and_their_order_are_the_contract() -> None:
 
     assert list(document) == [
         "schema", "doctor", "generated_at", "cluster", "summary", "checks", "findings", "problems", "unseen",
+        "access", "next_command",
     ]  # fmt: skip
     assert document["schema"] == "symphony-doctor/report/v1"
     assert document["doctor"] == {"version": "0.1.0"}
@@ -83,6 +84,8 @@ def test_the_keys_and_their_order_are_the_contract() -> None:
         "reason": "",
         "duration_ms": 1.5,
         "unproven": False,
+        "passed_on": [],
+        "applicable": True,
     }
     assert document["findings"] == [
         {

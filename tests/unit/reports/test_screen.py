@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Gap, Remedy, Risk, Severity, Subject
@@ -126,6 +127,7 @@ def test_what_was_skipped_is_not_health() -> None:
         screen(scenes.skipped())
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
+Access: greetings only; no system account
 
 ACCESS  10.0.0.3:4222 did not answer within 5 s
 
@@ -261,16 +263,16 @@ def test_checks_that_a_dead_node_prevents_leave_their_area_and_are_explained() -
 def test_an_area_that_was_checked_in_part_is_not_green() -> None:
     results = (with_gaps(Gap("node1", Missing.of(Reason.NO_CREDENTIALS)), unproven=False), *builder.passed("JS001"))
     text = screen(builder.report(results=results))
-    assert "  – Streams         1 of 2 checks skipped: no system-account credentials" in text
+    assert "  – Streams         1 of 2 checks skipped: no access to the system account" in text
 
 
 def test_an_area_of_which_one_node_was_seen_names_it() -> None:
     """The files of one node are what an operator has at first."""
     missing = Missing.of(Reason.NO_DIRECTORY)
-    results = (with_gaps(Gap("node2", missing), Gap("node3", missing), unproven=True),)
-    text = " ".join(screen(builder.report(results=results)).split())
-    assert "– Streams only node1 checked; others: no --node directory" in text
-    assert "1 check did not cover node2, node3: no --node directory" in text
+    result = replace(with_gaps(Gap("node2", missing), Gap("node3", missing), unproven=False), passed_on=("node1",))
+    text = screen(replace(builder.report(results=(result,)), next_command=("symphony-doctor", "run", "--ssh")))
+    assert "  ✓ Streams         1 passed on node1\n" in text
+    assert text.endswith("\nTo see the rest: symphony-doctor run --ssh\n")
 
 
 def test_refused_credentials_are_the_first_thing_and_said_once() -> None:

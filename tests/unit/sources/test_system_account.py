@@ -137,7 +137,8 @@ class Endless:
 
 
 def test_a_server_with_pages_without_end_is_ended_by_the_deadline() -> None:
-    way = Connection(cast("Any", Endless()), "h:4222", "NONE", "A", Credentials(label="x"))
+    greeting = Greeting("n", "NONE", "", "", jetstream=True, auth_required=True, tls_required=False, connect_urls=())
+    way = Connection(cast("Any", Endless()), "h:4222", greeting, "A", Credentials(label="x"))
     reading = Reading(TokenReader(), StreamConfigReader(str), str)
 
     async def ask() -> ServerAnswers:

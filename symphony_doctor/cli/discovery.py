@@ -1,0 +1,136 @@
+"""Nodes that the command line does not name: on this machine, in containers, and on the hosts of the routes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+from msgspec.structs import replace
+
+from symphony_doctor.cli.login import LoginOptions, log_in
+from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.printable import printable
+from symphony_doctor.sources.discovery.search import Search
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.observation import Address
+from symphony_doctor.sources.remote.host import SshHost, is_user_name
+
+ROOT = Path("/")
+
+
+def add_discovered(
+    given: tuple[NodeDirectory, ...], *, local: bool, docker: str | None, kubernetes: str | None, offline: bool
+) -> tuple[NodeDirectory, ...]:
+    """Return the directories given and those that are found. Raises ``UsageError`` that says where was looked.
+
+    What is described in a compose file goes before the same directory elsewhere: its ports and mounts are known.
+    """
+    nodes = list(given)
+    for option, search in _searches(local=local, docker=docker, kubernetes=kubernetes, offline=offline):
+        if not search.found:
+            places = "".join(f"\n  {each}" for each in search.looked)
+            raise UsageError(
+                f"{option} found no node, that is, no directory with symphony.config or nats.config. Use "
+                f"--node DIR. Searched:{places}"
+            )
+        seen: set[str] = set()
+        for each in search.found:
+            if each.node.identity in seen:
+                click.echo(f"{option}: several services use {each.node.place}, which is read once", err=True)
+            seen.add(each.node.identity)
+            if all(node.identity != each.node.identity for node in nodes):
+                click.echo(f"{option}: node {_shown(each.node)}: {each.why}", err=True)
+                nodes.append(_distinct_name(each.node, nodes))
+        for line in search.told:
+            click.echo(f"{option}: {line}", err=True)
+    return tuple(nodes)
+
+
+def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[NodeDirectory, ...]:
+    """Return the nodes to diagnose where the command line names none, and say which.
+
+    The first of these that has any: the current directory, the nodes of this machine, the Compose project here.
+    Credentials can come with servers, by a context or by NATS_URL. If these are of another cluster, no node is taken.
+    """
+    search = next((each for each in _places(offline=offline) if each.found), None)
+    if search is not None and wanted.is_any and (servers := log_in(wanted, os.environ, named=False).servers):
+        from symphony_doctor.sources.discovery.peers import is_any_of
+
+        if not run_interruptible(is_any_of(servers, (each.node for each in search.found), seconds)):
+            return ()
+    nodes: list[NodeDirectory] = []
+    for each in search.found if search is not None else ():
+        click.echo(f"Found node {_shown(each.node)}: {each.why}", err=True)
+        nodes.append(_distinct_name(each.node, nodes))
+    return tuple(nodes)
+
+
+def with_peers(
+    known: tuple[NodeDirectory, ...], servers: tuple[Address, ...], user: str, *, sudo: bool, seconds: float
+) -> tuple[NodeDirectory, ...]:
+    """Return the nodes with those on the other hosts, for ``--ssh [USER]``. Raises ``UsageError``."""
+    from symphony_doctor.sources.discovery.peers import find_peers
+
+    if user and not is_user_name(user):
+        raise UsageError(f"--ssh: {user!r} is not a valid user name. Expected --ssh or --ssh USER")
+    login = SshHost("", user or None, sudo=sudo)
+    peers = run_interruptible(find_peers(known, servers, login, dict(os.environ), seconds))
+    for host in peers.empty:
+        click.echo(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"), err=True)
+    if not peers.nodes and not peers.empty and len(known) <= 1:
+        click.echo("--ssh: no route names another host. Use --node ssh://HOST/DIR", err=True)
+    return (*known, *peers.nodes)
+
+
+def _places(*, offline: bool) -> Iterator[Search]:
+    """Yield the searches one after the other: a later one costs nothing where an earlier one has found a node."""
+    from symphony_doctor.formats.services.compose_file import NAMES
+
+    here = Search(ROOT)
+    here.take(Path.cwd(), "the current directory")
+    yield here
+    yield from (search for _, search in _searches(local=True, docker=None, offline=offline))
+    if any((Path.cwd() / name).is_file() for name in NAMES):
+        yield from (search for _, search in _searches(local=False, docker="", offline=offline))
+
+
+def _shown(node: NodeDirectory) -> str:
+    return f"{node.name}={node.place}" if node.name else node.place
+
+
+def _searches(
+    *, local: bool, docker: str | None, kubernetes: str | None = None, offline: bool
+) -> list[tuple[str, Search]]:
+    found = []
+    if docker is not None:
+        from symphony_doctor.sources.discovery.compose import find_docker
+        from symphony_doctor.sources.discovery.docker import docker_of
+
+        environment = dict(os.environ)
+        program = docker_of(environment, offline=offline)
+        found.append(("--docker", find_docker(ROOT, Path.cwd(), docker, environment, program)))
+    if kubernetes is not None:
+        from symphony_doctor.sources.discovery.kubernetes import find_kubernetes, kubectl_of
+
+        found.append(("--kubernetes", find_kubernetes(kubernetes, kubectl_of(os.environ))))
+    if local:
+        from symphony_doctor.sources.discovery.local import find_local
+
+        home = os.environ.get("HOME")
+        found.append(("--local", find_local(ROOT, Path(home) if home else None, Path.cwd())))
+    return found
+
+
+def labelled_in(nodes: tuple[NodeDirectory, ...]) -> tuple[Path, ...]:
+    """Return the Compose files with labels of Traefik for these nodes."""
+    found = [each.container.labelled_in for each in nodes if each.container is not None]
+    return tuple(dict.fromkeys(each for each in found if each is not None))
+
+
+def _distinct_name(node: NodeDirectory, others: list[NodeDirectory]) -> NodeDirectory:
+    """Leave a name away that another node has: its server has one of its own."""
+    taken = any(node.name == other.name for other in others if other.name is not None)
+    return replace(node, name=None) if taken else node

@@ -1,0 +1,127 @@
+"""``symphony-doctor credentials``: write a user of the system account to a file."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from symphony_doctor.cli.option_groups import GroupedCommand
+from symphony_doctor.cli.options import DURATION
+from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.service_option import by_name, service_option
+from symphony_doctor.commands import run as diagnosis
+from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.output import check_writable, os_error_message, replace_file
+from symphony_doctor.console.prompts import confirm
+from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.formats.printable import printable
+from symphony_doctor.model.access import REPAIR_FILE, SYSTEM_FILE
+
+_REPAIR_LASTS: Final = 3600.0
+_UNUSED: Final[dict[str, Any]] = {"offline": False, "no_seeds": False, "debug_pods": None}
+
+
+@click.command("credentials", cls=GroupedCommand)
+@click.option(
+    "--output",
+    metavar="FILE",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help=f"File to write.  [default: {SYSTEM_FILE}; {REPAIR_FILE} with --repair]",
+)
+@click.option("--repair", is_flag=True, help="Allow changes, too: push JWTs, remove peers, move leaders.")
+@click.option("--expires", type=DURATION, metavar="D", help="Lifetime, such as 90d.  [default: none; 1h with --repair]")
+@click.option("--force", is_flag=True, help="Replace a file that the doctor did not write.")
+@click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
+@click.option("--yes", is_flag=True, help="Apply the plan without confirmation.")
+@click.option("--journal", metavar="DIR", type=click.Path(path_type=Path), help="Directory of the repair journal.")
+@service_option()
+def command(
+    output: Path | None,
+    repair: bool,
+    expires: float | None,
+    force: bool,
+    dry_run: bool,
+    yes: bool,
+    journal: Path | None,
+    services: tuple[str, ...],
+    **options: Any,  # noqa: ANN401 - as click hands them over
+) -> int:
+    """Write credentials of the system account to a file, for monitoring and for the nats command line.
+
+    The user is signed by a seed in symphony.config, and cannot change anything without --repair. If the file has only
+    the operator's seed, the system account gets a signing key first. That needs one restart of this node; the doctor
+    shows the plan and asks. From then on, all commands have system access on every node. `fix undo` removes the key.
+
+    \b
+    Examples:
+      symphony-doctor credentials
+      symphony-doctor credentials --output monitoring.creds --expires 365d
+      symphony-doctor credentials --repair
+    """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.formats.nats.jwt_make import credentials_file
+    from symphony_doctor.formats.nats.seeds import make_user
+    from symphony_doctor.remedies.journal import default_directory
+    from symphony_doctor.remedies.repair_options import RepairOptions
+    from symphony_doctor.sources.nats.own_users import READ_SUBJECTS, REPAIR_SUBJECTS
+    from symphony_doctor.workflows.credentials import SignerSearch
+    from symphony_doctor.workflows.diagnose import new_secrets
+    from symphony_doctor.workflows.repair import open_journal, print_message, with_absolute_paths
+
+    path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
+    _check_output(path, force=force)
+    request, known = request_of(**options, **_UNUSED, load_balancers=(), logs=(), bundles=()), new_secrets()
+    search = SignerSearch(
+        with_absolute_paths(request),
+        RepairOptions(dry_run=dry_run, restart=True, services=by_name(services)),
+        open_journal((journal or default_directory(os.environ)).absolute(), known),
+        known,
+        lambda text: print_message(text, known, click.echo),
+        lambda question: yes or _agrees(question),
+    )
+    signer = run_interruptible(search.signer())
+    if signer is None:
+        return 0
+    now, lifetime = time.time(), expires or (_REPAIR_LASTS if repair else None)
+    publish, subscribe = (REPAIR_SUBJECTS, (">",)) if repair else (READ_SUBJECTS, ("_INBOX.>",))
+    user = make_user(signer.account, signer.seed, publish, subscribe, now, lifetime)
+    try:
+        with replace_file(path) as file:
+            file.write(credentials_file(user.jwt, user.seed).encode())
+    except OSError as error:
+        raise UsageError(f"cannot write {path}: {os_error_message(error)}") from None
+    until = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
+    click.echo(printable(f"Wrote {path}: system account, {'for repairs' if repair else 'read-only'}, {until}."))
+    return 0
+
+
+command.params += (each for each in diagnosis.command.params if each.name in {*EVIDENCE} - {*_UNUSED})
+
+
+def _check_output(path: Path, *, force: bool) -> None:
+    """Raise ``UsageError`` before anything is changed, if the file cannot or must not be written."""
+    from symphony_doctor.formats.nats.seeds import USER_NAME
+    from symphony_doctor.sources.nats.credentials import creds_file
+
+    if path.is_symlink() or (path.exists() and not path.is_file()):
+        raise UsageError(f"--output: {path} is not a regular file")
+    check_writable(path)
+    if force or not path.exists():
+        return
+    try:
+        claims = creds_file(path).claims
+    except InputError:
+        claims = None
+    if claims is None or claims.name != USER_NAME:
+        raise UsageError(f"{path} exists, and the doctor did not write it. Use --force to replace it, or --output FILE")
+
+
+def _agrees(question: str) -> bool:
+    if not sys.stdin.isatty():
+        click.echo("Not a terminal; use --yes to apply the plan", err=True)
+        return False
+    return confirm(question)

@@ -1,0 +1,82 @@
+"""Users that are made from the seeds in symphony.config. A seed is found by its public key, under whatever name.
+
+``symphony-doctor credentials`` can add a signing key to the system account. Its seed is derived from an operator's seed
+and a salt, which a tag in the account's JWT holds. So every node can sign with it, and no new secret has to be stored.
+"""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+from collections.abc import Iterable, Iterator
+
+from msgspec import Struct
+
+from symphony_doctor.formats import json_places
+from symphony_doctor.formats.nats import jwt_make, nkey
+from symphony_doctor.formats.position import FormatError
+from symphony_doctor.model.identity import Token
+
+USER_NAME = "symphony-doctor"
+
+
+class MadeUser(Struct, frozen=True):
+    """A user of an account, with its JWT and its seed. Both are secret."""
+
+    account: str
+    jwt: str
+    seed: str
+
+    def __repr__(self) -> str:
+        """Show no key."""
+        return "MadeUser()"
+
+
+def seeds_in(content: bytes, kind: nkey.Kind) -> dict[str, str]:
+    """Return the seeds of one kind in a symphony.config, by their public keys."""
+    try:
+        leaves = json_places.leaves(json_places.text_of(content, "")[0], "")
+    except FormatError:
+        return {}
+    texts = (leaf.value for leaf in leaves if isinstance(leaf.value, str))
+    return {nkey.public_of_seed(seed): seed for text in texts for seed in nkey.seeds_of(text, kind)}
+
+
+def derived_seed(operator_seed: str, account: str, salt: str) -> str:
+    """Return the seed of the signing key that the doctor adds to an account."""
+    raw = hmac.digest(operator_seed.encode(), f"symphony-doctor signing key {account} {salt}".encode(), "sha256")
+    return nkey.encode_seed(nkey.Kind.ACCOUNT, raw)
+
+
+def signer_in(content: bytes, account: Token, keys: frozenset[str]) -> str | None:
+    """Return a seed that belongs to one of the ``keys`` of an account, from a symphony.config; a signing key first."""
+    found = {public: seed for public, seed in _candidates(content, account) if public in keys}
+    return next((seed for public, seed in found.items() if public != account.subject), found.get(account.subject))
+
+
+def _candidates(content: bytes, account: Token) -> Iterator[tuple[str, str]]:
+    yield from seeds_in(content, nkey.Kind.ACCOUNT).items()
+    for operator in seeds_in(content, nkey.Kind.OPERATOR).values() if account.key_salt else ():
+        seed = derived_seed(operator, account.subject, account.key_salt)
+        yield nkey.public_of_seed(seed), seed
+
+
+def new_inbox() -> str:
+    """Return a prefix for the replies to one user."""
+    return f"_INBOX.{secrets.token_hex(8)}"
+
+
+def make_user(
+    account: str, signer: str, publish: Iterable[str], subscribe: Iterable[str], now: float, lifetime: float | None
+) -> MadeUser:
+    """Make a user of an account, with the seed of the account or of a signing key. ``lifetime`` is in seconds."""
+    seed = nkey.create_seed(nkey.Kind.USER)
+    claims = jwt_make.user_claims(
+        nkey.public_of_seed(seed),
+        USER_NAME,
+        issuer_account=account if nkey.public_of_seed(signer) != account else None,
+        publish=publish,
+        subscribe=subscribe,
+        expires_at=None if lifetime is None else int(now + lifetime),
+    )
+    return MadeUser(account, jwt_make.encode(claims, signer, issued_at=int(now)), seed)

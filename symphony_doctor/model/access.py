@@ -1,0 +1,57 @@
+"""Access to the servers of a cluster: the means that a run has used, and the keys that can sign users."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.identity import Token
+
+SYSTEM_FILE: Final = "system.creds"
+REPAIR_FILE: Final = "repair.creds"
+"""The files that ``symphony-doctor credentials`` writes by default, without and with ``--repair``."""
+
+
+class Means(StrEnum):
+    """A way to learn the state of the servers, the best first."""
+
+    SYSTEM_CREDENTIALS = "system credentials"
+    SYSTEM_SEED = "system seed"
+    MONITORING_PORT = "monitoring port"
+    SYMPHONY_SEED = "symphony seed"
+    ACCOUNT_CREDENTIALS = "account credentials"
+    META_LOG = "meta log"
+
+    @property
+    def is_system(self) -> bool:
+        """Tell whether it is a user of the system account."""
+        return self in {Means.SYSTEM_CREDENTIALS, Means.SYSTEM_SEED}
+
+
+class UsedAccess(Struct, frozen=True):
+    """A means that a run has used. ``source`` is the file that it came from, ``account`` the public key of a user's.
+
+    ``failure`` is why credentials that were given could not be used.
+    """
+
+    means: Means
+    source: str = ""
+    account: str = ""
+    failure: Missing | None = None
+
+
+def user_signers(account: Token, operators: Iterable[Token]) -> frozenset[str]:
+    """Return the public keys that can sign users of an account and choose their permissions."""
+    keys = frozenset(account.signing_keys).difference(account.scoped_keys)
+    return keys if any(each.strict_signing for each in operators) else keys | {account.subject}
+
+
+def account_signers(operators: Iterable[Token]) -> frozenset[str]:
+    """Return the public keys that can sign the JWTs of accounts."""
+    return frozenset(
+        key for each in operators for key in (*each.signing_keys, *(() if each.strict_signing else (each.subject,)))
+    )

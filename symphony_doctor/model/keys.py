@@ -1,0 +1,56 @@
+"""The keys of a cluster that can sign accounts and users, and whether a node has their seeds."""
+
+from __future__ import annotations
+
+from symphony_doctor.model.access import user_signers
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.identity import Token
+
+
+def operator_keys(cluster: Cluster) -> frozenset[str]:
+    """Return the keys that may sign the JWTs of accounts."""
+    operators = [node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)]
+    signing = frozenset(key for each in operators for token in each.tokens for key in token.signing_keys)
+    return signing | {key for each in operators for key in each.keys}
+
+
+def system_account(cluster: Cluster) -> str | None:
+    """Return the system account's key, where any node tells it."""
+    return next((node.system_account.value for node in cluster.nodes if isinstance(node.system_account, Seen)), None)
+
+
+def newest_token(account: str, cluster: Cluster) -> Token | None:
+    """Return the newest JWT of an account, of those in the resolvers and in resolver_preload."""
+    found = cluster.account(account)
+    preloaded = (entry for node in cluster.nodes if isinstance(node.preload, Seen) for entry in node.preload.value)
+    tokens = [
+        *([found.token] if found is not None else []),
+        *(each.token for each in preloaded if each.account == account),
+    ]
+    return max((each for each in tokens if isinstance(each, Token)), key=lambda each: each.issued_at or 0, default=None)
+
+
+def operators_of(cluster: Cluster) -> list[Token]:
+    """Return the JWTs of the operators that the nodes trust."""
+    return [each for node in cluster.nodes if isinstance(node.operator, Seen) for each in node.operator.value.tokens]
+
+
+def seeds_needed(account: str, cluster: Cluster) -> frozenset[str]:
+    """Return the public keys whose seeds sign users of an account, or derive a key that does."""
+    token = newest_token(account, cluster)
+    if token is None:
+        return frozenset()
+    return user_signers(token, operators_of(cluster)) | (operator_keys(cluster) if token.key_salt else frozenset())
+
+
+def has_seed(keys: frozenset[str], cluster: Cluster) -> bool:
+    """Tell whether a symphony.config that was read has the seed of one of these keys."""
+    configs = [node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)]
+    return any(seed.public_key in keys for config in configs for seed in config.seeds)
+
+
+def has_system_key(cluster: Cluster, *, or_operator: bool) -> bool:
+    """Tell whether a user of the system account can be made; ``or_operator``, after a change of the account's JWT."""
+    keys = seeds_needed(system_account(cluster) or "", cluster)
+    return has_seed(keys | (operator_keys(cluster) if or_operator else frozenset()), cluster)

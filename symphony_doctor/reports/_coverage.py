@@ -1,0 +1,52 @@
+"""What a run has seen: its access to the servers, and the checks that passed on some nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from symphony_doctor.model.access import Means
+from symphony_doctor.model.report import CheckResult, Report, Status
+from symphony_doctor.reports._words import listing, one_line
+
+_WORDS: Final = {
+    Means.SYSTEM_CREDENTIALS: "system account, with {source}",
+    Means.SYSTEM_SEED: "system account, with a seed in {source}",
+    Means.MONITORING_PORT: "monitoring port",
+    Means.SYMPHONY_SEED: "Symphony account (its seed)",
+    Means.ACCOUNT_CREDENTIALS: "ordinary account {account} ({source})",
+    Means.META_LOG: "meta log",
+}
+
+
+def access_words(report: Report) -> str:
+    """Say by which means the state of the servers was obtained; nothing if no server was reached."""
+    used = [each for each in report.access if each.failure is None]
+    words = ", ".join(
+        dict.fromkeys(_WORDS[each.means].format(source=each.source, account=each.account) for each in used)
+    )
+    if any(each.means.is_system for each in used):
+        return one_line(words)
+    if not words and not any("info" in node.sources for node in report.nodes):
+        return ""
+    # a bundle of an earlier release does not have its means
+    is_unknown = not words and any("nats" in node.sources for node in report.nodes)
+    return "" if is_unknown else f"{one_line(words) or 'greetings only'}; no system account"
+
+
+def counts(results: Iterable[CheckResult], unit: str = "") -> str:
+    """Count checks that found nothing: ``12 passed, 9 passed on node1, 2 skipped``. ``unit`` names the first."""
+    every = list(results)
+    partly = [each.passed_on for each in every if each.passed_on]
+    nodes = [node for node in (partly[0] if partly else ()) if all(node in each for each in partly)]
+    where = listing(nodes, 2) if nodes else "some nodes"
+    numbers = {
+        "passed": sum(each.status is Status.PASSED for each in every),
+        f"passed on {where}": len(partly),
+        "skipped": sum(each.status is Status.SKIPPED for each in every) - len(partly),
+    }
+    found = [(number, words) for words, number in numbers.items() if number]
+    return ", ".join(
+        f"{number} {unit}{'s' * (number != 1)} {words}" if unit and not at else f"{number} {words}"
+        for at, (number, words) in enumerate(found)
+    )

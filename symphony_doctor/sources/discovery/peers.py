@@ -1,0 +1,176 @@
+"""``--ssh``: the other nodes of a cluster, on the hosts that its routes name."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.formats.nats.addresses import route_address
+from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
+from symphony_doctor.sources.discovery.search import FILES, Search
+from symphony_doctor.sources.discovery.systemd import units
+from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
+from symphony_doctor.sources.nats.finder import brief
+from symphony_doctor.sources.nats.info import greet
+from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory, NodeReader
+from symphony_doctor.sources.node_environment import server_directories, server_environment
+from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
+from symphony_doctor.sources.observation import Address
+from symphony_doctor.sources.remote.host import SshHost, is_host_name
+
+if TYPE_CHECKING:
+    from symphony_doctor.sources.remote.files import RemoteFiles
+
+_HERE: Final = "this machine"
+
+_FAILURE_LASTS: Final = 2.0
+"""Seconds for which a host that could not be read is not tried again: the diagnosis follows at once."""
+
+
+class Peers(Struct, frozen=True):
+    """The nodes that were found, and the hosts that have none."""
+
+    nodes: tuple[NodeDirectory, ...]
+    empty: tuple[str, ...]
+
+
+async def find_peers(
+    known: Sequence[NodeDirectory],
+    servers: Sequence[Address],
+    login: SshHost,
+    environment: Mapping[str, str],
+    seconds: float,
+) -> Peers:
+    """Follow the routes of the ``known`` nodes, else the greetings of ``servers``. ``login`` has the user and sudo."""
+    use_daemon_threads()
+    async with node_hosts((), environment) as hosts:
+        configs = await asyncio.gather(*(_config(each, hosts.files(each), hosts, seconds) for each in known))
+        routes = [route for config in configs for route in _routes(config)] or await _advertised(servers, seconds)
+        search = _PeerSearch(hosts, login, [each.directory for each in known if each.container is None], seconds)
+        for node in known:
+            await search.is_new(node.host.host if isinstance(node.host, SshHost) else "localhost")
+        await search.follow(routes)
+    until = time.monotonic() + _FAILURE_LASTS
+    nodes = (replace(each, failed_until=until) if each.failure else each for each in search.nodes)
+    return Peers(tuple(sorted(nodes, key=lambda each: each.place)), tuple(sorted(search.empty)))
+
+
+async def is_any_of(servers: Iterable[Address], nodes: Iterable[NodeDirectory], seconds: float) -> bool:
+    """Tell whether one of some addresses is the client port of one of these nodes of this machine, or of a peer."""
+    use_daemon_threads()
+    async with node_hosts((), {}) as hosts:
+        configs = [await _config(each, hosts.files(each), hosts, seconds) for each in nodes]
+    for config in filter(None, configs):
+        near = {_HERE, *(host.lower() for host, _ in _routes(config))}
+        for each in servers:
+            if config.client and each.port == config.client.port and near & await _identities(each.host, seconds):
+                return True
+    return False
+
+
+class _PeerSearch:
+    def __init__(self, hosts: NodeHosts, login: SshHost, likely: Sequence[Path], seconds: float) -> None:
+        self._hosts = hosts
+        self._login = login
+        self._likely = [*(each.absolute() for each in likely), *map(Path, USUAL_DIRECTORIES)]
+        self._seconds = seconds
+        self._visited: set[str] = set()
+        self.nodes: list[NodeDirectory] = []
+        self.empty: list[str] = []
+
+    async def is_new(self, host: str) -> bool:
+        """Tell whether a host is seen for the first time, under any of its names."""
+        found = await _identities(host, self._seconds)
+        is_new = self._visited.isdisjoint(found)
+        self._visited |= found
+        return is_new
+
+    async def follow(self, routes: Iterable[tuple[str, int]]) -> None:
+        """Find the nodes at some route addresses, and then those that their routes name."""
+        ports: dict[str, set[int]] = {}
+        for host, port in routes:
+            if host not in LOOPBACK_HOSTS and is_host_name(host):
+                ports.setdefault(host, set()).add(port)
+        await asyncio.gather(*(self._visit(host, each) for host, each in ports.items()))
+
+    async def _visit(self, name: str, ports: set[int]) -> None:
+        if not await self.is_new(name):
+            return
+        host = replace(self._login, host=name)
+        node = NodeDirectory(Path("/"), host=host, is_presumed=True)
+        files = self._hosts.remote(node, host)
+        try:
+            paths = await files.settle(partial(self._directories, files), Deadline.after(self._seconds))
+        except (UnreachedError, TimeoutError) as error:
+            node = replace(node, directory=self._likely[0])
+            late = Missing.of(Reason.TIMED_OUT, detail="while searching for the node")
+            why = error.missing if isinstance(error, UnreachedError) else late
+            self.nodes.append(replace(node, failure=replace(why, where=node.place)))
+            return
+        nodes = [replace(node, directory=each) for each in paths]
+        found = [(each, await _config(each, files, self._hosts, self._seconds)) for each in nodes]
+        # a host can have instances of other clusters, too
+        found = [(each, config) for each, config in found if _route_port(config) in ports] or found[:1]
+        self.nodes += (each for each, _ in found)
+        self.empty += () if found else (name,)
+        await self.follow(route for _, config in found for route in _routes(config))
+
+    def _directories(self, files: RemoteFiles) -> list[Path]:
+        """Return the directories of the nodes on a host. One that this user cannot read counts, too."""
+        named = [each for unit in units(Search(Path("/"), files=files), by_name=True) for each, _ in unit.directories]
+        paths = [*map(Path, (*named, *server_directories(files.processes()))), *self._likely]
+        read = [(path, files.read_file(path / name, CONFIG_LIMIT)) for path in paths for name in FILES]
+        found = [path for path, each in read if isinstance(each, Seen)]
+        denied = [path for path, each in read if isinstance(each, Missing) and each.state is State.DENIED]
+        return list({files.resolve(each): each for each in reversed(found or denied)}.values())[::-1]
+
+
+async def _config(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seconds: float) -> NatsConfig | None:
+    environment = partial(server_environment, node, files)
+    reader = NodeReader(node, *hosts.readers(lambda _: ""), lambda _: "", environment, files, read_data=False)
+    found = (await reader.collect(Deadline.after(seconds))).nats_config
+    return found.value if isinstance(found, Seen) else None
+
+
+def _routes(config: NatsConfig | None) -> list[tuple[str, int]]:
+    return [(each.host, each.port) for each in config.cluster.routes] if config and config.cluster else []
+
+
+def _route_port(config: NatsConfig | None) -> int | None:
+    return config.cluster.listen.port if config and config.cluster and config.cluster.listen else None
+
+
+async def _advertised(servers: Iterable[Address], seconds: float) -> list[tuple[str, int]]:
+    answers = await asyncio.gather(*(greet(each.host, each.port, Deadline.after(seconds)) for each in servers))
+    urls = (url for each in answers if isinstance(each.greeting, Seen) for url in each.greeting.value.connect_urls)
+    return list(filter(None, map(route_address, urls)))
+
+
+async def _identities(host: str, seconds: float) -> set[str]:
+    """Return a host's name and addresses. A name that does not resolve may be in the user's SSH configuration."""
+    try:
+        return {host.lower(), *await run_in_thread(partial(_addresses, host), Deadline.after(brief(seconds)))}
+    except (OSError, UnicodeError):
+        return {host.lower()}
+
+
+def _addresses(host: str) -> set[str]:
+    found = set()
+    for family, kind, _, _, address in socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM):
+        found.add(text := str(address[0]))
+        # this sends nothing. Unlike bind, it is not misled by ip_nonlocal_bind, which hosts of load balancers set
+        with socket.socket(family, kind) as probe:
+            if text.startswith("127.") or (probe.connect_ex(address) == 0 and probe.getsockname()[0] == text):
+                found.add(_HERE)
+    return found

@@ -1,0 +1,121 @@
+"""The state of the servers, by the best means at hand.
+
+A user of the system account sees everything: one that was given, else one made from a seed. Without it, the monitoring
+ports and the users of ordinary accounts each see a part.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.model.access import Means, UsedAccess
+from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.sources.discovery.container import AddressMap
+from symphony_doctor.sources.nats.account import query_account
+from symphony_doctor.sources.nats.cluster import query_servers
+from symphony_doctor.sources.nats.credentials import Credentials, Tls
+from symphony_doctor.sources.nats.finder import ServerFinder
+from symphony_doctor.sources.nats.services import cluster_info
+from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers, ServiceAnswer
+from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.task_group import TaskGroup
+
+_REJECTED = frozenset({Reason.CREDENTIALS_REFUSED, Reason.CREDENTIALS_EXPIRED})
+
+
+class Users(Struct, frozen=True):
+    """The credentials that were given, and the users that were made from seeds."""
+
+    given: tuple[Credentials, ...]
+    system: Credentials | None
+    symphony: Credentials | None
+    owners: tuple[Credentials, ...] = ()
+    """credentials for repairs: they see the streams of their accounts"""
+
+
+class ServerQuery(Struct, frozen=True):
+    """One query of all servers. ``tell`` gets what a server reports of itself as soon as that is there."""
+
+    finder: ServerFinder
+    files: Sequence[NodeFiles]
+    outside: AddressMap
+    tls: Tls
+    reading: Reading
+    seconds: float
+    tell: Callable[[ServerAnswers], None]
+
+    async def run(self, users: Users) -> list[Observation]:
+        """Return the greetings, what the servers answered, and the means that were used."""
+        async with TaskGroup() as tasks:
+            own = [users.symphony] if users.symphony is not None else []
+            service = tasks.begin("service", self._service(own))
+            found, used, ordinary = await self._as_system(users)
+            rest = [self._service(ordinary)]
+            if used:
+                found += (UsedAccess(Means.ACCOUNT_CREDENTIALS, each.label, each.account or "") for each in ordinary)
+            else:
+                rest += (self._monitoring(), *map(self._as_account, (*own, *ordinary, *users.owners)))
+            more = await asyncio.gather(service, *(tasks.begin(at, each) for at, each in enumerate(rest)))
+        return [*found, *(each for part in more for each in part)]
+
+    async def _as_system(self, users: Users) -> tuple[list[Observation], bool, list[Credentials]]:
+        """Try each user until one is the system account's. Return the answers, whether one was, and the other users."""
+        notes: list[Observation] = []
+        ordinary: list[Credentials] = []
+        failed: list[Observation] = []
+        systems = {each.system_account for each in self.files}
+        left = sorted(users.given, key=lambda each: each.account not in systems)
+        left += [users.system] if users.system is not None else []
+        while left:
+            user = left.pop(0)
+            found = await query_servers(self.finder, user, self.reading, self.seconds, self.tell)
+            servers = [each.server for each in found if isinstance(each, ServerAnswers)]
+            used = UsedAccess(Means.SYSTEM_SEED if user.made else Means.SYSTEM_CREDENTIALS, user.label)
+            if any(isinstance(each, Seen) for each in servers):
+                return [*found, *notes, used], True, [*ordinary, *(each for each in left if each.made is None)]
+            reasons = {each.reason: each for each in servers if isinstance(each, Missing)}
+            if Reason.NOT_SYSTEM_ACCOUNT in reasons:
+                ordinary += [user] if user.made is None else []
+                continue
+            failed = failed or found
+            notes += (replace(used, failure=why) for reason, why in reasons.items() if reason in _REJECTED)
+        greeted = failed or [each async for each in self.finder.results()]
+        return [*greeted, *notes], False, ordinary
+
+    async def _as_account(self, user: Credentials) -> list[Observation]:
+        asking = partial(query_account, self.finder, user, self.reading, self.seconds)
+        view = await self.reading.control.do("accounts", "reading streams", self.seconds, asking, lambda _: None)
+        if view is None:
+            return []
+        means = Means.SYMPHONY_SEED if user.made else Means.ACCOUNT_CREDENTIALS
+        used = [UsedAccess(means, user.label, view.account)] if view.account or user.made is None else []
+        return [*view.servers, *used, *filter(None, (view.listing,))]
+
+    async def _monitoring(self) -> list[Observation]:
+        if not any(each.has_monitoring_port for each in self.files):
+            return []
+        from symphony_doctor.sources.nats.monitoring_port import query_monitoring_ports  # noqa: PLC0415 - rare
+
+        asking = partial(
+            query_monitoring_ports, self.finder, self.files, self.outside, self.tls, self.reading, self.seconds
+        )
+        found = await self.reading.control.do("servers", "reading monitoring ports", self.seconds, asking, lambda _: [])
+        for each in found:
+            self.tell(each)
+        return [*found, *([UsedAccess(Means.MONITORING_PORT)] if found else [])]
+
+    async def _service(self, users: Iterable[Credentials]) -> list[Observation]:
+        if not (every := tuple(users)):
+            return []
+        asking = partial(cluster_info, self.finder, every, self.seconds)
+        info = await self.reading.control.do(
+            "services", "reading the replica count", self.seconds, asking, lambda why: why
+        )
+        # the user did not ask for this service, and not every account imports it
+        is_optional = isinstance(info, Missing) and info.state is not State.INTERRUPTED
+        return [ServiceAnswer(replace(info, state=State.NOT_ASKED) if is_optional else info)]

@@ -1,0 +1,96 @@
+"""Client ports of the servers: the addresses that are known, and those that routes and greetings lead to."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine, Hashable
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.server import Greeting
+from symphony_doctor.sources.nats.greetings import Greetings, unreachable_address
+from symphony_doctor.sources.observation import Address, ServerAnswers
+from symphony_doctor.sources.progress import ProgressControl
+from symphony_doctor.sources.task_group import TaskGroup
+
+
+def brief(seconds: float) -> float:
+    """Return the timeout for a port that is only a guess: a firewall may drop its packets in a healthy cluster."""
+    return min(seconds, max(1.0, seconds / 5))
+
+
+class ServerFinder:
+    """Greets addresses as they become known. Any number of readers get the results as they come."""
+
+    def __init__(self, tasks: TaskGroup, greetings: Greetings, control: ProgressControl, seconds: float) -> None:
+        self.greetings = greetings
+        self._tasks = tasks
+        self._control = control
+        self._seconds = seconds
+        self._found: list[ServerAnswers] = []
+        self._pending = 0
+        self._changed = asyncio.Event()
+
+    def search(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Start work that may find more addresses. Readers wait for it."""
+        if not self._tasks.has(key):
+            self._pending += 1
+            self._tasks.begin(key, work()).add_done_callback(self._ended)
+
+    def ask(self, address: Address) -> None:
+        """Greet an address that was given or is configured. It is a result also if it does not respond."""
+        self.search(("greet", address.text), partial(self._ask, address))
+
+    def follow(self, address: Address, server_id: str = "") -> None:
+        """Greet an address that may be a server's. It is a result only if a further server greets, with that id."""
+        self.search(("greet", address.text), partial(self._follow, address, server_id))
+
+    async def results(self) -> AsyncIterator[ServerAnswers]:
+        """Yield the greeting of each address, or why there is none, until nothing more can be found."""
+        at = 0
+        while at < len(self._found) or self._pending:
+            if at < len(self._found):
+                at += 1
+                yield self._found[at - 1]
+            else:
+                await self._changed.wait()
+
+    async def servers(self) -> AsyncIterator[tuple[ServerAnswers, Greeting]]:
+        """Yield the results that have a greeting."""
+        async for each in self.results():
+            if isinstance(each.greeting, Seen):
+                yield each, each.greeting.value
+
+    async def _ask(self, address: Address) -> None:
+        self._add(await self._greeting(address, self._seconds))
+
+    async def _follow(self, address: Address, server_id: str) -> None:
+        try:
+            async with asyncio.timeout(brief(self._seconds)):
+                greeted = await self._greeting(address, brief(self._seconds))
+        except TimeoutError:
+            return
+        found = greeted.server_id
+        if found is not None and server_id in {"", found} and all(each.server_id != found for each in self._found):
+            self._add(replace(greeted, is_found=True))
+
+    async def _greeting(self, address: Address, seconds: float) -> ServerAnswers:
+        reading = partial(self.greetings.of, address)
+        return await self._control.do(
+            address.who, "connecting", seconds, reading, partial(unreachable_address, address)
+        )
+
+    def _add(self, greeted: ServerAnswers) -> None:
+        self._found.append(greeted)
+        self._notify()
+
+    def _ended(self, _: object) -> None:
+        self._pending -= 1
+        self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
