@@ -256,6 +256,9 @@ def add_missing_replicas(stream: Stream, account: str) -> Remedy:
     )
 
 
+READ_ALL = Command(("symphony-doctor", "run", "--ssh"))
+"""Where the right repair depends on nodes whose files were not read."""
+
 CHECK_CONFIGURATION = Command(("symphony-doctor", "run", "--offline", "--select", "CF001"))
 """Parses the configuration files as the server does. Symphony has no such command."""
 

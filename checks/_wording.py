@@ -74,7 +74,10 @@ IDENTITY = (Because("ID004", Same.NODES), Because("ID001", Same.NODES), Because(
 DIVIDED = (Because("ID004", Same.CLUSTER), Because("ID001", Same.CLUSTER), Because("ID002", Same.CLUSTER))
 """Among nodes of several identities no account and no stream can be compared until that is repaired."""
 
-ISOLATED = (*IDENTITY, *(Because(code, Same.NODES) for code in ("ID007", "RT001", "RT004", "RT008", "RT007")))
+REJECTED = Because("ID007", Same.CLUSTER)
+"""Nodes have several identities, and the files that would show which were not read."""
+
+ISOLATED = (*IDENTITY, REJECTED, *(Because(code, Same.NODES) for code in ("RT001", "RT004", "RT008", "RT007")))
 """A node that the others refuse on their routes."""
 
 FULL_DISK = Because("JS009", Same.NODES, kind="file", severity=Severity.ERROR)

@@ -81,10 +81,11 @@ def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from unknown
     systems, gaps = known(cluster, lambda node: node.system_account)
     yield from gaps
-    # what a node that was not looked at knows, cannot be called unknown
-    if unknown or not systems:
+    # another node may have the JWT of an account, unless the log of the meta group has no stream of it
+    owners = {stream.account for stream in cluster.streams if stream.assigned} if unknown else set()
+    if (unknown and not owners) or not systems or any(gap.node in stores for gap in unknown):
         return
-    at_home = frozenset[str]().union(*(seen.value for seen in accounts.values()))
+    at_home = frozenset(owners).union(*(seen.value for seen in accounts.values()))
     at_home |= {seen.value for seen in systems.values()}
     orphans: dict[str, dict[str, Seen[Store]]] = {}
     for node, seen in stores.items():

@@ -157,6 +157,9 @@ def _client_addresses(cluster: Cluster, node: Node) -> tuple[_Address, ...]:
     if isinstance(node.nats_config, Seen):
         listen = node.nats_config.value.client
         hosts.append(listen.host if listen is not None else None)
+        is_set = any(each.path == ("client_advertise",) for each in node.nats_config.value.settings)
+        if not is_set and node.nats_config.value.lacking("client_advertise") is None and (own := _advertised(node)):
+            hosts.append(_split(own[0], None)[0])  # without the setting, it is the address of an interface
     return tuple(dict.fromkeys((host.lower(), port) for host in hosts if host and host not in _EVERYWHERE and port))
 
 

@@ -85,7 +85,7 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _without_files(node, source)
             continue
         for name, evidence in (("symphony.config", node.symphony_config), ("nats.config", node.nats_config)):
-            if isinstance(evidence, Missing) and (evidence.state in _LACKING or evidence.reason in _NOT_READ):
+            if isinstance(evidence, Missing) and _is_unknown(evidence, node):
                 yield Gap(node.name, evidence)
             elif isinstance(evidence, Missing):
                 yield _unreadable(node, name, evidence.where, evidence.why)
@@ -100,6 +100,11 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
             elif isinstance(evidence.value, NatsConfig) and evidence.value.unknown and not node.is_up:
                 # a server that runs has accepted the value
                 yield Gap(node.name, evidence.value.unresolved)
+
+
+def _is_unknown(evidence: Missing, node: Node) -> bool:
+    """Tell whether only the doctor cannot read a file. A server that runs had the permission that the doctor lacks."""
+    return evidence.state in _LACKING or evidence.reason in _NOT_READ or (evidence.state is State.DENIED and node.is_up)
 
 
 def _subject(node: Node, problem: ConfigProblem) -> Subject:

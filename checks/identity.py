@@ -29,12 +29,18 @@ from symphony_doctor.api import (
     pod_of,
 )
 
+from ._commands import READ_ALL
 from ._identities import group_to_keep, has_unknown_data, share_identity, source_of, weight
 from ._wording import differing, listing, plural, short_key, side_by_side, token_words, usual, verb
 
 _WIZARD = Because("ID004", Same.NODES)
 _UNSAVED = Because("DL001", Same.CLUSTER)
 """Streams that the next start would destroy: the procedure that saves them gives all nodes one identity."""
+
+_REJECTIONS: dict[Reason | None, str] = {
+    Reason.IDENTITY_REFUSED: "the user is rejected",
+    Reason.NOT_SYSTEM_ACCOUNT: "the user is not of its system account",
+}
 
 
 @check(
@@ -206,7 +212,8 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
     What it means: the nodes have different operators or accounts, so they cannot authenticate each other's users
     (specification, Troubleshooting: Split brain). The usual cause is a setup wizard that ran on each node.
 
-    How it is seen: the doctor makes a user from a seed in symphony.config, and logs in to every node.
+    How it is seen: the doctor makes a user from a seed in symphony.config, and logs in to every node. A node with
+    another system account may accept a system user, but as an ordinary one.
 
     What else it could be: the account has a new signing key, and its JWT has not reached that node yet.
 
@@ -217,9 +224,7 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     results = {node.name: _login(node) for node in cluster.nodes}
     rejected = {
-        name: each
-        for name, each in results.items()
-        if isinstance(each, Missing) and each.reason is Reason.IDENTITY_REFUSED
+        name: each for name, each in results.items() if isinstance(each, Missing) and each.reason in _REJECTIONS
     }
     accepted = [name for name, each in results.items() if isinstance(each, Seen)]
     lacking = (name for name in results if not (accepted and name in rejected))
@@ -231,19 +236,19 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
         detail="The nodes cannot authenticate each other's users (split brain).",
         subject=Subject("cluster", "login"),
         nodes=tuple(rejected),
-        evidence=tuple(EvidenceEntry(name, each.where, "a login", each.why) for name, each in rejected.items()),
-        remedies=(
-            Remedy(
-                "Compare the identities and the data of all nodes. The identity to keep depends on the data",
-                (Command(("symphony-doctor", "run", "--ssh")),),
-            ),
+        evidence=tuple(
+            EvidenceEntry(name, each.where, "the same access", _REJECTIONS[each.reason])
+            for name, each in rejected.items()
         ),
+        remedies=(Remedy("Compare the identities of all nodes. The one to keep depends on their data", (READ_ALL,)),),
     )
 
 
 def _login(node: Node) -> Evidence[object]:
     """Return the response to a user of the doctor. The monitoring port responds whatever the identity."""
-    if isinstance(node.ping, Seen) or node.ping.reason is Reason.IDENTITY_REFUSED:
+    if isinstance(node.server, Missing) and node.server.reason in _REJECTIONS:
+        return node.server
+    if isinstance(node.ping, Seen) or node.ping.reason in _REJECTIONS:
         return node.ping
     return node.server
 

@@ -78,7 +78,7 @@ def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         detail=(
             f"{listing(names)} {verb(len(names), 'belongs', 'belong')} to another cluster and "
-            f"{verb(len(names), 'refuses', 'refuse')} the credentials of this one."
+            f"{verb(len(names), 'does', 'do')} not share the identity of this one."
         ),
         subject=Subject("cluster", "foreign servers"),
         nodes=nodes or joined,

@@ -24,7 +24,7 @@ from symphony_doctor.api import (
 
 from ._commands import LIST_SERVERS, REPORT_JETSTREAM, nats, reach, read_log
 from ._ongoing_complaints import Complaint, current_logs, ongoing_complaints
-from ._wording import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, account_words, listing, verb
+from ._wording import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, account_words, listing, verb
 
 _QUORUM = (
     Because("QU001", Same.CLUSTER),
@@ -242,6 +242,7 @@ def log_kv_create_failed(
     needs=(Kind.LOG,),
     explained_by=(
         *DIVIDED,
+        REJECTED,
         Because("RT009", Same.CLUSTER),
         Because("RT008", Same.CLUSTER),
         Because("RT001", Same.CLUSTER),

@@ -208,7 +208,8 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     Node) does not remove the peer.
 
     How it is seen: the meta leader lists an unreachable peer. Its name does not match any given directory, any server
-    that responds, or any address in the routes.
+    that responds, or any address in the routes. Without the system account, the peers are those in the log of the meta
+    group on a running node.
 
     What else it could be: a node that is permanently down and was removed from all routes. Or a renamed node: its old
     name remains as a peer.
@@ -222,7 +223,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     names, nameless = known(cluster, lambda node: node.server_name)
     yield from nameless
-    found = _leading(values, names)
+    found = _leading(values, names) if values else _stored(cluster)
     if found is None:
         return
     leader, where, meta = found
@@ -262,6 +263,22 @@ def _leading(values: dict[str, Seen[JetStream]], names: dict[str, Seen[str]]) ->
         if meta is not None and meta.leader and node in names and meta.leader == names[node].value:
             return node, seen.where, meta
     return None
+
+
+def _stored(cluster: Cluster) -> tuple[str, str, MetaView] | None:
+    """Return the peers on the disk of a running node, where no server can be asked. All count as offline."""
+    if not any(stream.assigned for stream in cluster.streams) or not all(node.is_up for node in cluster.nodes):
+        return None
+    metas = [(node.name, node.store.value.meta) for node in cluster.nodes if isinstance(node.store, Seen)]
+    read = [(name, meta) for name, meta in metas if isinstance(meta, Seen)]
+    if not read:
+        return None
+    name, meta = max(read, key=lambda each: each[1].value.index)
+    peers = tuple(
+        Replica(f"(peerID: {peer})", current=False, offline=True, active=0, lag=0, peer=peer)
+        for peer in meta.value.peers
+    )
+    return name, meta.where, MetaView("", meta.value.size, peers)
 
 
 def _id(replica: Replica) -> str:

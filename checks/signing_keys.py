@@ -20,12 +20,14 @@ from symphony_doctor.api import (
     known,
 )
 
-from ._commands import WAIT_UP, edit, push_commands, restart, restart_commands
+from ._commands import READ_ALL, WAIT_UP, edit, push_commands, restart, restart_commands
 from ._trust import account_issuers, accounts_with_streams, partly_listed_keys, retired_keys
 from ._wording import DIVIDED, account_words, listing, plural, short_key, verb
 
 _MOST = 10
 """Accounts that are named one by one."""
+
+_COMPARE = Remedy("Compare with the other nodes first. They may have another operator, or valid JWTs", (READ_ALL,))
 
 
 @check(
@@ -60,6 +62,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
     for key, (lacking, listed) in partly_listed_keys(cluster).items():
         yield _partly_listed(cluster, key, lacking, listed[0])
     used = accounts_with_streams(cluster)
+    unread = any(node.is_up and node.directory is None and node.name not in operators for node in cluster.nodes)
     for key, accounts in retired_keys(cluster).items():
         holders = {
             node: (seen.where, len(held))
@@ -85,7 +88,9 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
                 )
                 for node, (where, count) in holders.items()
             ),
-            remedies=(
+            remedies=(_COMPARE,)
+            if unread
+            else (
                 Remedy(
                     "If the key was removed on purpose, reissue the accounts' JWTs with a listed key. Save each as "
                     "KEY.jwt, push them to all servers, and restart one node at a time",

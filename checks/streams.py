@@ -299,7 +299,7 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
 
 
 def _expected_directories(cluster: Cluster, stream: Stream, looked_at: set[str]) -> set[str]:
-    members = set(members_of(cluster, stream))
+    members = set(members_of(cluster, stream) or stream.assigned)
     if members:
         return members
     if stream.config.num_replicas >= cluster.size:

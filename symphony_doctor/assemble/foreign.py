@@ -1,7 +1,8 @@
 """Servers of another cluster: nodes may have routes to them, and they are no members.
 
 A server is foreign where it rejects a user that other servers accept, and the meta group is complete without it.
-Else it is a node with another identity, as is one whose directory or address was given.
+Else it is a node with another identity, as is one whose directory or address was given. Without any user, several
+servers beside a complete meta group are foreign: nodes would have joined it.
 """
 
 from __future__ import annotations
@@ -33,17 +34,19 @@ def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]
     accepting = {each.server_id for each in every if isinstance(each.server, Seen) or isinstance(each.ping, Seen)}
     given = {each.server_id for each in every if each.address and not each.is_found and each.directory not in presumed}
     size, peers = _peers(own, every)
-    return {
+    outside = {
         each.server_id: each
-        for each in every
-        if each.refusal is not None
-        and accepting
-        and each.server_id is not None
+        for each in sorted(every, key=lambda each: each.refusal is not None)
+        if each.server_id is not None
         and each.server_id not in accepting | given
         and each.server_name not in named
         and len(peers) >= size
         and peer_id(each.server_name or "") not in peers
     }
+    if accepting:
+        return {key: each for key, each in outside.items() if each.refusal is not None}
+    is_complete = size > 1 and peers <= {peer_id(each.server_name or "") for each in every}
+    return outside if is_complete and len(outside) > 1 else {}
 
 
 def _peers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> tuple[int, frozenset[str]]:
@@ -89,12 +92,11 @@ def foreign_servers(nodes: Iterable[Node], foreign: Mapping[str, ServerAnswers])
     return tuple(
         ForeignServer(
             name=answers.server_name or server_id,
-            client_address=refusal.where,
-            why=refusal.why,
+            client_address=answers.refusal.where if answers.refusal else answers.address,
+            why=answers.refusal.why if answers.refusal else "it is not a peer of the meta group",
             routed_by=tuple(node.name for node in every if _is_routed(node, server_id, answers)),
         )
         for server_id, answers in sorted(foreign.items(), key=lambda item: (item[1].server_name or "", item[0]))
-        if (refusal := answers.refusal) is not None
     )
 
 

@@ -278,7 +278,8 @@ def _place_left(
             _give(members, unread[0], answered, name)
             continue
         taken = {member.node.name for member in members}
-        label = name if name not in taken else f"{name} at {answered.address or answered.server_id}"
+        at = next((each.address for each, _ in rest if each.server_id == answered.server_id and each.address), "")
+        label = name if name not in taken else f"{name} at {at or answered.server_id}"
         node = _with(empty_draft(label, ("nats",), scope), answered)
         members.append(NodeDraft(node, name, server_id=answered.server_id))
 

@@ -44,7 +44,8 @@ class NodeData:
 
 
 def _has_configs(meta: MetaStore) -> bool:
-    return meta.assignments is not None and all(each.config is not None for each in meta.assignments)
+    """Tell whether a log names the streams of the cluster. That of a node which never had a leader is empty."""
+    return bool(meta.assignments) and all(each.config is not None for each in meta.assignments or ())
 
 
 def streams_of(

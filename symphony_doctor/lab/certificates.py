@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
     import trustme
 
+    from symphony_doctor.lab.layout import NodeAddress
+
 FOLDER = "tls"
 AUTHORITY = "ca.pem"
 CERTIFICATE = "server.pem"
@@ -29,6 +31,11 @@ def create_authority(root: Path) -> None:
     (root / FOLDER).mkdir(mode=0o700)
     write_private(root / FOLDER / AUTHORITY, authority.cert_pem.bytes().decode())
     write_private(root / FOLDER / _AUTHORITY_KEY, authority.private_key_pem.bytes().decode())
+
+
+def names_of(node: NodeAddress) -> tuple[str, ...]:
+    """Return the names in a node's certificate. That of a host with a domain name is not valid for loopback."""
+    return tuple(dict.fromkeys((node.host, *NAMES) if node.domain_name is None else (node.domain_name, node.host)))
 
 
 def write_certificate(

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from symphony_doctor.lab.faults.common import MadeFault
     from symphony_doctor.lab.layout import NodeAddress
+    from symphony_doctor.lab.processes import Process
 
 SIZES = (1, 2, 3, 4, 5)
 
@@ -209,11 +210,19 @@ class Lab:
             state.process = None
         self.save()
 
+    def log_of(self, name: str) -> str:
+        """Return what the server of a node has logged."""
+        return (self.root / name / layout.NATS_LOG).read_text(errors="replace")
+
+    def start_server(self, node: NodeState) -> Process:
+        """Start the process of a node. A lab whose nodes have a service manager replaces this."""
+        return startup.start_server(self.root, self.state, node)
+
     async def start_node(self, name: str) -> None:
         """Start a node and wait until it greets its clients."""
         state = self.node_state(name)
         if state.process is None or not state.process.alive:
-            state.process = startup.start_server(self.root, self.state, state)
+            state.process = self.start_server(state)
         self.save()
         await startup.greets(self.root, self.state, state)
 
@@ -257,7 +266,7 @@ class Lab:
     async def _start_processes(self) -> None:
         wanted = [state for state in self.state.nodes if not state.in_setup]
         for state in wanted:
-            state.process = startup.start_server(self.root, self.state, state)
+            state.process = self.start_server(state)
         # what answers on the UI ports ends where there is no lab.json
         self.save()
         self.state.helpers += startup.start_uis(self.root, self.state)

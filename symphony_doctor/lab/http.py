@@ -84,7 +84,7 @@ class Endpoint:
         self.is_taken = False
         if wanted and self._server is None:
             try:
-                self._server = await asyncio.start_server(self._serve, node.address.host, node.address.ui_port)
+                self._server = await asyncio.start_server(self._serve, node.address.listen_host, node.address.ui_port)
             except OSError:
                 self.is_taken = True
         elif not wanted and self._server is not None:

@@ -38,6 +38,13 @@ class NodeAddress(Struct, frozen=True):
     ui_port: int
     host: str = HOST
     namespace: str | None = None
+    domain_name: str | None = None
+    """of its host. A node with one listens on all addresses, has no log file, and routes have its name"""
+
+    @property
+    def listen_host(self) -> str:
+        """Return the address that the node's ports are bound to."""
+        return self.host if self.domain_name is None else "0.0.0.0"  # noqa: S104 - in a network namespace of its own
 
 
 def replicas_for(nodes: int) -> int:
@@ -89,14 +96,14 @@ def nats_config(node: NodeAddress, cluster: tuple[NodeAddress, ...], identity: I
     """Compose a nats.config in the style of the product's page."""
     routing = _cluster_block(node, cluster, tls=tls) if len(cluster) > 1 else ""
     client_tls = tls_block() if tls else ""
+    log = f'logfile: "{NATS_LOG}"\n' if node.domain_name is None else ""
     return f"""\
 server_name: {node.name}
-host: {node.host}
+host: {node.listen_host}
 port: {node.client_port}
-logfile: "{NATS_LOG}"
-{client_tls}
+{log}{client_tls}
 websocket {{
-  host: {node.host}
+  host: {node.listen_host}
   port: {node.websocket_port}
   no_tls: true
 }}
@@ -177,7 +184,7 @@ def write_private(path: Path, text: str) -> None:
 
 def routes(others: Sequence[NodeAddress]) -> str:
     """List the routes to other nodes, one a line."""
-    return ",\n    ".join(f"nats-route://{other.host}:{other.route_port}" for other in others)
+    return ",\n    ".join(f"nats-route://{other.domain_name or other.host}:{other.route_port}" for other in others)
 
 
 def tls_block(indent: str = "") -> str:
@@ -194,7 +201,7 @@ def _cluster_block(node: NodeAddress, cluster: tuple[NodeAddress, ...], *, tls: 
     return f"""
 cluster {{
   name: {CLUSTER_NAME}
-  listen: {node.host}:{node.route_port}
+  listen: {node.listen_host}:{node.route_port}
   routes: [
     {routes(others)}
   ]

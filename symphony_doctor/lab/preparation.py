@@ -59,6 +59,5 @@ def write(
         for address in cluster:
             layout.write_node(root / address.name, address, cluster, identity, tls=tls)
             if tls:
-                names = tuple(dict.fromkeys((address.host, *certificates.NAMES)))
-                certificates.write_certificate(root, address.name, names)
+                certificates.write_certificate(root, address.name, certificates.names_of(address))
     return LabState(binary, detached, [NodeState(address) for address in cluster], tls=tls), keys

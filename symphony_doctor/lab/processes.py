@@ -98,9 +98,13 @@ def start(
     finally:
         os.close(descriptor)
     _CHILDREN[child.pid] = child
-    fields = _stat(child.pid)
-    started = int(fields[_START_FIELD]) if fields is not None else 0
-    return Process(child.pid, started, tuple(command))
+    return identify(child.pid, command)
+
+
+def identify(pid: int, command: Sequence[str]) -> Process:
+    """Return the process that has this number now."""
+    fields = _stat(pid)
+    return Process(pid, int(fields[_START_FIELD]) if fields is not None else 0, tuple(command))
 
 
 async def stop(processes: Sequence[Process], grace: float = 5.0) -> None:

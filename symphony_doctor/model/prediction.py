@@ -270,7 +270,9 @@ class Prediction:
     @cached_property
     def unassigned(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """Streams on the disk of each node that no meta group ever knew: deleted at the next start with a leader."""
-        found = {node.name: tuple(sorted(self._unassigned_on(node), key=astuple)) for node in self._cluster.nodes}
+        # a key without a name stands for the streams of an account that were not read in time
+        keys = {node.name: (key for key in self._unassigned_on(node) if key.name) for node in self._cluster.nodes}
+        found = {name: tuple(sorted(each, key=astuple)) for name, each in keys.items()}
         return {name: streams for name, streams in found.items() if streams}
 
     @cached_property
@@ -773,9 +775,11 @@ class Prediction:
 
     @cached_property
     def _known_accounts(self) -> frozenset[str] | None:
-        """Accounts that any node knows; ``None`` where this cannot be said of every node."""
+        """Accounts that any node knows; ``None`` where this cannot be said of every node whose files were read."""
         found: set[str] = set()
         for node in self._cluster.nodes:
+            if node.directory is None and isinstance(node.accounts, Missing):
+                continue
             if isinstance(node.accounts, Missing) or not node.accounts.value:
                 return None
             found |= node.accounts.value

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
@@ -200,6 +201,7 @@ def _verdict(report: Report) -> Verdict:
 def access_problems(report: Report) -> tuple[str, ...]:
     """Return each problem of the access to the cluster once, with its remedy: nothing else can be proven before."""
     nodes: dict[str, list[str]] = {}
+    places = _denied_places(report)
     # credentials that one node accepts are good: that another one rejects them is a fault of the cluster
     is_accepted = any("nats" in node.sources for node in report.nodes)
     is_accepted |= any(area_of(each.code) == "Identity" for each in report.findings)
@@ -208,7 +210,7 @@ def access_problems(report: Report) -> tuple[str, ...]:
         if missing.reason in _ACCESS and gap.node is not None:
             if is_accepted and missing.reason in {*_REJECTED, Reason.NOT_SYSTEM_ACCOUNT}:
                 continue
-            where = "" if missing.reason in _REJECTED else missing.where
+            where = "" if missing.reason in _REJECTED else places.get((gap.node, missing.reason), missing.where)
             text = f"{sentence(missing.reason, where, missing.detail, missing.name)}{_ACCESS[missing.reason]}"
             named = nodes.setdefault(text, [])
             if gap.node not in named:
@@ -221,6 +223,16 @@ def access_problems(report: Report) -> tuple[str, ...]:
         ),
         *_unreachable(report, {name for named in nodes.values() for name in named}),
     )
+
+
+def _denied_places(report: Report) -> dict[tuple[str, Reason], str]:
+    """Return for each node the directory of all files that a permission is missing for: they have one cause."""
+    paths: dict[tuple[str, Reason], set[str]] = {}
+    for gap in (gap for result in report.results for gap in result.gaps):
+        if gap.node and (reason := gap.missing.reason) in {Reason.PERMISSION_DENIED, Reason.REMOTE_PERMISSION_DENIED}:
+            paths.setdefault((gap.node, reason), set()).add(gap.missing.where)
+    common = {key: posixpath.commonpath(each) for key, each in paths.items() if all(x.startswith("/") for x in each)}
+    return {key: path for key, path in common.items() if path != "/"}
 
 
 def _unreachable(report: Report, reported: set[str]) -> Iterator[str]:

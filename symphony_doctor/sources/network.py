@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources import http, ports
 from symphony_doctor.sources.deadline import Deadline, format_address
@@ -154,12 +155,19 @@ class _Network:
 
     async def _peer(self, host: str, port: int) -> None:
         """Greet the client port of the server at a route address: the one that it advertises, else this node's."""
-        greeting = await asyncio.shield(self._tasks.begin(("route", (host, port)), self._route(host, port)))
-        if greeting is None or self._outside.route(host, port) != (host, port):
+        if self._outside.route(host, port) != (host, port):
             return
-        advertised = [found[1] for url in greeting.connect_urls if (found := route_address(url)) is not None]
-        for number in advertised[:1] or [each.client.port for each in self._configs[:1] if each.client is not None]:
-            self._finder.follow(Address(host, number), greeting.server_id)
+        probe = self._tasks.begin(("route", (host, port)), self._route(host, port))
+        usual = [each.client.port for each in self._configs[:1] if each.client is not None]
+        done, _ = await asyncio.wait({probe}, timeout=brief(self._request.seconds))
+        if not (done and probe.result()) and host not in LOOPBACK_HOSTS:
+            # a firewall may block the route port alone
+            for number in usual:
+                self._finder.follow(Address(host, number))
+        if (greeting := await asyncio.shield(probe)) is not None:
+            advertised = [found[1] for url in greeting.connect_urls if (found := route_address(url)) is not None]
+            for number in advertised[:1] or usual:
+                self._finder.follow(Address(host, number), greeting.server_id)
 
     def _follow_advertised(self, addresses: Iterable[Address]) -> None:
         """Greet the addresses that servers give to their clients. The system account needs none: it uses the routes."""

@@ -41,13 +41,15 @@ from symphony_doctor.engine.diagnose import coverage, diagnose
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.judging import Judging
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.report import Report
 from symphony_doctor.remedies.journal import default_directory
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports._summary import lacking_lines
+from symphony_doctor.reports._words import listing
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
@@ -59,6 +61,7 @@ from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import printed
 from symphony_doctor.workflows.gather import cluster_of, gather
+from symphony_doctor.workflows.next_command import credentials_command
 from symphony_doctor.workflows.rules import load_rules, not_loaded
 from symphony_doctor.workflows.second_core import on_second_core
 
@@ -284,9 +287,21 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
     path = output if output is not None else Path(file_name(show(host), snapshot.observed_at))
     written = write_bundle(path, manifest, files, known, compressed)
     mapped = write_names(path, names.mapping, os.environ) if names is not None else None
-    return WrittenBundle(
-        path, written, mapped, tuple(map(known.redact, lacking_lines(coverage(cluster), cluster.unseen)))
-    )
+    lacking = (*lacking_lines(coverage(cluster), cluster.unseen), *_not_collected(cluster, request))
+    return WrittenBundle(path, written, mapped, tuple(map(known.redact, lacking)))
+
+
+def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:
+    """Say what was not asked for, and how it gets into a bundle."""
+    if unread := [node.name for node in cluster.nodes if node.directory is None]:
+        yield f"Missing: the files and logs of {listing(unread)}. Use --ssh, or collect a bundle on each node"
+    for node in cluster.nodes:
+        if isinstance(node.log, Missing) and node.log.reason is Reason.NO_LOG:
+            yield f"Missing: the log of {node.name}: {node.log.why}"
+    if any(isinstance(node.server, Missing) and node.server.reason is Reason.NO_CREDENTIALS for node in cluster.nodes):
+        making = credentials_command(cluster, request)
+        how = f"Run `{shell_line(*making)}` first" if making else "Use --creds FILE"
+        yield f"Missing: the state of the servers, which only the system account sees. {how}"
 
 
 def _with(request: Request, wish: BundleOptions, answers: Answers, logs: dict[Log, LogFiles]) -> Request:

@@ -23,7 +23,7 @@ async def ui_degraded(lab: Lab, node: str | None = None) -> MadeFault:
     lab.save()
 
     async def complaint() -> str | None:
-        status = await control.http_status(lab.node(name).ui_port, "/api/v1/health")
+        status = await control.http_status(lab.node(name).ui_port, "/api/v1/health", lab.node(name).host)
         return None if status == 503 else f"{name} answers {status}"  # noqa: PLR2004 - HTTP's own number
 
     await control.until(complaint, within=_WITHIN)

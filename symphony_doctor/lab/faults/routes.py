@@ -66,7 +66,7 @@ async def route_password(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def foreign_cluster(lab: Lab, node: str | None = None) -> MadeFault:
+async def foreign_cluster(lab: Lab, node: str | None = None, *, host: str = HOST) -> MadeFault:
     """Add a route to another cluster, so that both clusters connect."""
     name = common.victim(lab, node, least=2)
     if lab.state.tls:
@@ -74,7 +74,9 @@ async def foreign_cluster(lab: Lab, node: str | None = None) -> MadeFault:
     names = ("other1", "other2")
     with Reservation(4 * len(names)) as free:
         ports = iter(free.ports)
-        foreign = tuple(layout.NodeAddress(each, next(ports), next(ports), next(ports), next(ports)) for each in names)
+        foreign = tuple(
+            layout.NodeAddress(each, next(ports), next(ports), next(ports), next(ports), host) for each in names
+        )
     identity = create_identity()
     for each in foreign:
         directory = lab.root / "other-cluster" / each.name
@@ -88,7 +90,7 @@ async def foreign_cluster(lab: Lab, node: str | None = None) -> MadeFault:
             )
         )
     lab.save()
-    address = f"{HOST}:{foreign[0].route_port}"
+    address = f"{host}:{foreign[0].route_port}"
     await common.reconfigure(lab, name, "  routes: [\n", f"  routes: [\n    nats-route://{address},\n")
 
     async def complaint() -> str | None:
@@ -171,11 +173,12 @@ async def route_partition(lab: Lab, node: str | None = None, *, peer: str | None
     for end in ends:
         await lab.restart_node(end)
         await sample_data.wait_current(lab, middle)
-    await _cut(lab, *ends)
+    await wait_until_cut(lab, *ends)
     return MadeFault("route-partition", f"{ends[0]} and {ends[1]} cannot connect to each other", nodes=ends)
 
 
-async def _cut(lab: Lab, one: str, two: str) -> None:
+async def wait_until_cut(lab: Lab, one: str, two: str) -> None:
+    """Wait until two nodes have routes to all others and none to each other."""
     middle = common.others(lab, one, two)
     count = len(common.names(lab))
 

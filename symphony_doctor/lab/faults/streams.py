@@ -221,11 +221,10 @@ async def _create_unseen_by(lab: Lab, blind: str) -> AccountKeys:
         await asyncio.sleep(_ASSIGNMENT_YOUNG)
     finally:
         process.send(signal.SIGCONT)
-    log = lab.node(blind).directory / layout.NATS_LOG
 
     async def complaint() -> str | None:
         failed = f"Account [{owner.key}] lookup for stream create failed"
-        return None if failed in log.read_text(errors="replace") else f"{blind} has not seen the stream"
+        return None if failed in lab.log_of(blind) else f"{blind} has not seen the stream"
 
     await control.until(complaint, within=_REFUSED_WITHIN)
     return owner

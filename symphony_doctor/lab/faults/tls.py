@@ -39,7 +39,7 @@ async def certificate_expired(lab: Lab, node: str | None = None) -> MadeFault:
     name = common.victim(lab, node, least=3)
     now = datetime.now(UTC)
     certificates.write_certificate(
-        lab.root, name, not_before=now - timedelta(days=90), not_after=now - timedelta(days=1)
+        lab.root, name, _names(lab, name), not_before=now - timedelta(days=90), not_after=now - timedelta(days=1)
     )
     await lab.restart_node(name)
     await sample_data.wait_settled(lab, common.others(lab, name))
@@ -51,8 +51,16 @@ async def certificate_expiring(lab: Lab, node: str | None = None, *, days: str =
     name = common.victim(lab, node)
     now = datetime.now(UTC)
     certificates.write_certificate(
-        lab.root, name, not_before=now - timedelta(days=70), not_after=now + timedelta(days=int(days), hours=1)
+        lab.root,
+        name,
+        _names(lab, name),
+        not_before=now - timedelta(days=70),
+        not_after=now + timedelta(days=int(days), hours=1),
     )
     await lab.restart_node(name)
     await lab.wait_healthy()
     return MadeFault("certificate-expiring", f"the certificate of {name} expires in {days} days", nodes=(name,))
+
+
+def _names(lab: Lab, node: str) -> tuple[str, ...]:
+    return certificates.names_of(lab.node_state(node).address)

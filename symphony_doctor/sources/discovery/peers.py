@@ -133,6 +133,7 @@ class _PeerSearch:
         read = [(path, files.read_file(path / name, CONFIG_LIMIT)) for path in paths for name in FILES]
         found = [path for path, each in read if isinstance(each, Seen)]
         denied = [path for path, each in read if isinstance(each, Missing) and each.state is State.DENIED]
+        denied = [path for path in denied if files.kind(path) == "directory"]
         return list({files.resolve(each): each for each in reversed(found or denied)}.values())[::-1]
 
 

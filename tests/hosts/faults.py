@@ -1,0 +1,92 @@
+"""The faults of the lab on hosts, and what the doctor finds with each kind of access."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from symphony_doctor.lab import leadership, sample_data
+from symphony_doctor.lab.faults.common import MadeFault
+from symphony_doctor.lab.faults.routes import wait_until_cut
+from tests.integration.namespaces import OPERATOR
+from tests.integration.program import Done
+from tests.integration.test_faults import EXPECTED, Expected
+
+from .lab import HostLab, lab_of_hosts
+from .machine import SERVICE_USER
+
+PAGE = Path(__file__).parents[2] / "docs" / "access.md"
+
+ON_ONE_HOST = {"port-clash", "store-shared"}
+"""Faults that need two nodes on one host."""
+
+FAULTS = {name: each for name, each in EXPECTED.items() if name not in ON_ONE_HOST} | {
+    "cluster-info": Expected("EX001", "warning", lambda _: None),
+    "dead-host": Expected("QU002", "error", lambda _: "quorum"),
+}
+
+ACCESS = ("meta log", "Symphony seed", "monitoring port", "system account")
+ANY, FAULTY, SSH, NEVER = "any node", "its node", "`--ssh`", "no"
+"""From where a fault is found, as the table has it."""
+
+
+@contextlib.contextmanager
+def broken(fault: str, folder: Path) -> Iterator[tuple[HostLab, MadeFault]]:
+    """Give a cluster with a fault."""
+    with lab_of_hosts(folder, FAULTS[fault].size, tls=FAULTS[fault].tls, monitoring=True) as lab:
+        yield lab, asyncio.run(_make(lab, fault))
+
+
+async def _make(lab: HostLab, fault: str) -> MadeFault:
+    if fault == "foreign-cluster":
+        return await lab.break_(fault, host=lab.network.address(OPERATOR))
+    if fault == "dead-host":
+        await lab.stop_node("node2", kill=True)
+        lab.network.cut_off("node2")
+        await sample_data.wait_settled(lab, ("node1", "node3"))
+        return MadeFault(fault, "", ("node2",))
+    if fault == "too-few-files":
+        with _as_service_user():
+            return await lab.break_(fault)
+    if fault != "route-partition":
+        return await lab.break_(fault)
+    await leadership.move_leaders(lab, "node3")
+    await lab.stop_node("node2")
+    for one, other in (("node1", "node2"), ("node2", "node1")):
+        lab.block(one, f"to {lab.network.address(other)} dport 6222")
+    await lab.start_node("node2")
+    await wait_until_cut(lab, "node1", "node2")
+    return MadeFault(fault, "", ("node2", "node1"))
+
+
+@contextlib.contextmanager
+def _as_service_user() -> Iterator[None]:
+    """Have the real ids of the service: in a container, root may not change the limits of other users."""
+    os.setresgid(SERVICE_USER, 0, 0)
+    os.setresuid(SERVICE_USER, 0, 0)
+    try:
+        yield
+    finally:
+        os.setresuid(0, 0, 0)
+        os.setresgid(0, 0, 0)
+
+
+def diagnose(lab: HostLab, made: MadeFault, access: str, place: str) -> Done:
+    """Run the doctor with one kind of access: on a node without the fault, on that with it, or with ``--ssh``."""
+    lab.set_system_seed(is_there=access == "system account")
+    lab.set_monitoring(is_open=access == "monitoring port")
+    names = [node.name for node in lab.nodes]
+    other = next((name for name in names if name not in made.nodes), names[0])
+    own = next((name for name in made.nodes if name in names), other)
+    options = [*FAULTS[made.fault].options, *(["--ssh"] * (place == SSH)), *(["--no-seeds"] * (access == "meta log"))]
+    return lab[own if place == FAULTY else other].doctor(f"run --json {' '.join(options)}")
+
+
+def documented() -> dict[str, tuple[str, ...]]:
+    """Return the table of the documentation: by fault, from where each kind of access finds it."""
+    rows = re.findall(r"^\| `([a-z0-9-]+)` \| [A-Z]{2}\d{3} \|(.*)\|$", PAGE.read_text(), re.MULTILINE)
+    return {fault: tuple(cell.strip() for cell in cells.split("|")) for fault, cells in rows}

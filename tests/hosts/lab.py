@@ -1,0 +1,207 @@
+"""A cluster as its operator has it: a host for each node, a service named symphony, and no credentials file."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, ClassVar
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.lab import layout, processes
+from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.lab.processes import Process
+from symphony_doctor.lab.state import NodeState
+from tests.integration import sshd
+from tests.integration.namespaces import OPERATOR, Hosts, hosts
+from tests.integration.program import Done
+
+from .machine import SERVICE_USER, Machine, booted, why_impossible
+
+DOMAIN = "example.com"
+BALANCER = f"symphony.{DOMAIN}"
+UNIT = """\
+[Service]
+Type=exec
+User=symphony
+WorkingDirectory={data}
+ExecStart=/usr/local/bin/symphony -c {configuration}/nats.config
+Environment=GOMAXPROCS=1
+"""
+MONITORING = "http: 8222\n"
+
+NGINX = """\
+{modules}
+pid {folder}/nginx.pid;
+events {{}}
+http {{
+  access_log off;
+  upstream symphony_http {{ {ui} }}
+  upstream symphony_ws {{ ip_hash; {websocket} }}
+  server {{
+    listen 80;
+    server_name symphony.example.com;
+    location / {{ proxy_pass http://symphony_http; }}
+    location /ws {{
+      proxy_pass http://symphony_ws;
+      proxy_http_version 1.1;
+      proxy_set_header Upgrade $http_upgrade;
+      proxy_set_header Connection "upgrade";
+    }}
+  }}
+}}
+stream {{
+  upstream nats_backend {{ {client} }}
+  server {{ listen 4222; proxy_pass nats_backend; }}
+}}
+"""
+"""As the specification writes it, without TLS."""
+
+_STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
+
+
+class HostLab(Lab):
+    """A lab whose servers are services of their hosts. The tests, and nginx, are on one more host."""
+
+    network: ClassVar[Hosts]
+    stack: ClassVar[contextlib.ExitStack]
+    has_monitoring: ClassVar[bool]
+
+    def __init__(self, *arguments: Any) -> None:  # noqa: ANN401
+        super().__init__(*arguments)
+        self.machines: dict[str, Machine] = {}
+        self._booted = self.stack.enter_context(contextlib.ExitStack())
+
+    def __getitem__(self, name: str) -> Machine:
+        return self.machines[name]
+
+    def start_server(self, node: NodeState) -> Process:
+        name = node.address.name
+        machine = self.machines.get(name) or self._boot(name)
+        # the lab writes its files as root
+        subprocess.run(["chown", "-R", f"{SERVICE_USER}:{SERVICE_USER}", self.root / name], check=False)
+        machine.sh("systemctl reset-failed; systemctl restart symphony", check=False)
+        return self._process(machine)
+
+    def log_of(self, name: str) -> str:
+        return self[name].sh("journalctl --unit symphony --output cat").out
+
+    def _process(self, machine: Machine) -> Process:
+        pid = machine.outer_pid(int(machine.sh("systemctl show --value -p MainPID symphony").out))
+        with contextlib.suppress(OSError):
+            return processes.identify(pid or 0, Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1])
+        return Process(2**22, 0, ())
+
+    def follow_services(self) -> None:
+        """Take over the servers that were started on the hosts."""
+        for node in self.state.nodes:
+            node.process = self._process(self[node.address.name])
+        self.save()
+
+    async def stop(self) -> None:
+        self._booted.close()
+        self.machines.clear()
+        await super().stop()
+
+    def _boot(self, name: str) -> Machine:
+        if self.has_monitoring:
+            with (self.root / name / layout.NATS_CONFIG).open("a") as file:
+                file.write(MONITORING)
+        names = {each: f"{each}.{DOMAIN} {each}" for each in self.network.names} | {OPERATOR: BALANCER}
+        lines = ("127.0.0.1 localhost", *(f"{self.network.address(each)} {text}" for each, text in names.items()))
+        files = {
+            "etc/hosts": "".join(f"{each}\n" for each in lines),
+            "etc/systemd/system/symphony.service": UNIT.format(data="/opt/symphony", configuration="/opt/symphony"),
+        }
+        binds = {self.root / name: "/opt/symphony", self.root.parent / "symphony": "/usr/local/bin/symphony"}
+        if not (self.root.parent / "symphony").exists():
+            shutil.copy(self.state.server, self.root.parent / "symphony")
+        namespace, key = self.network.namespace(name), self.root.parent / "key"
+        self.machines[name] = self._booted.enter_context(
+            booted(name, self.root.parent / name, namespace, key, files, binds)
+        )
+        # see ``block``
+        self[name].sh("ip rule add pref 10 table local; ip rule del pref 0 table local", check=False)
+        return self[name]
+
+    def set_system_seed(self, *, is_there: bool) -> None:
+        """Add the seed of the system account to each symphony.config with the lab's identity, or remove it."""
+        identity = self.keys.identity
+        for node in self.nodes:
+            path = node.directory / layout.SYMPHONY_CONFIG
+            document = json.loads(path.read_text())
+            if document.get("identity", {}).get("operator", {}).get("seed") == identity.operator_seed:
+                document["identity"].pop("system", None)
+                document["identity"] |= {"system": {"seed": identity.system.seed}} if is_there else {}
+                path.write_text(json.dumps(document, indent=2) + "\n")
+
+    def set_monitoring(self, *, is_open: bool) -> None:
+        """Open or close the monitoring ports. A change of nats.config would be a finding."""
+        for name in self.machines:
+            self.block(name, "dport 8222", is_blocked=not is_open)
+
+    def block(self, name: str, selector: str, *, is_blocked: bool = True) -> None:
+        """Refuse connections that a host makes, also to itself."""
+        self[name].sh(f"ip rule {'add' if is_blocked else 'del'} pref 5 {selector} prohibit", check=False)
+
+    def split(self) -> None:
+        """Move the configuration of each node to /etc/symphony and its data to /var/lib/symphony, and restart it."""
+        for machine in self.machines.values():
+            machine.write(
+                "/etc/systemd/system/symphony.service",
+                UNIT.format(data="/var/lib/symphony", configuration="/etc/symphony"),
+            )
+            machine.sh(
+                "systemctl daemon-reload; systemctl stop symphony; mkdir /etc/symphony /var/lib/symphony; "
+                "mv /opt/symphony/*.config /etc/symphony; mount --move /opt/symphony /var/lib/symphony 2>/dev/null || "
+                "{ mount --bind /opt/symphony /var/lib/symphony; umount /opt/symphony; }; systemctl start symphony"
+            )
+        self.follow_services()
+        asyncio.run(self.wait_healthy())
+
+    @contextlib.contextmanager
+    def balancer(self) -> Iterator[Path]:
+        """Run nginx before the nodes, at BALANCER; give its configuration."""
+        program = shutil.which("nginx", path="/usr/sbin:/usr/bin")
+        if program is None or not _STREAM_MODULE.exists():
+            pytest.skip("there is no nginx with the stream module (Debian: libnginx-mod-stream)")
+        ports = {"ui": 8080, "websocket": 9222, "client": 4222}
+        pools = {name: " ".join(f"server {each.host}:{port};" for each in self.nodes) for name, port in ports.items()}
+        path = self.root.parent / "nginx.conf"
+        path.write_text(NGINX.format(modules=f"load_module {_STREAM_MODULE};", folder=path.parent, **pools))
+        options = "daemon off; master_process off;"
+        with subprocess.Popen([program, "-e", "/dev/null", "-c", path, "-g", options]) as process:
+            try:
+                while not (path.parent / "nginx.pid").exists():
+                    assert process.poll() is None
+                    time.sleep(0.02)
+                yield path
+            finally:
+                process.terminate()
+
+
+@contextlib.contextmanager
+def lab_of_hosts(folder: Path, size: int = 3, *, tls: bool = False, monitoring: bool = False) -> Iterator[HostLab]:
+    """Boot hosts and start a filled cluster on them. Skips the test where that is not possible."""
+    if why := why_impossible():
+        pytest.skip(why)
+    sshd.key(folder / "key")
+    with hosts(size) as network, contextlib.ExitStack() as stack:
+        kind: Any = type("HostLab", (HostLab,), {"network": network, "stack": stack, "has_monitoring": monitoring})
+        addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()]
+        lab = asyncio.run(kind.create(folder / "lab", addresses=addresses, tls=tls))
+        stack.callback(lambda: asyncio.run(lab.stop()))
+        yield lab
+
+
+def roots(done: Done) -> list[tuple[str, list[str]]]:
+    """Return the root causes above info, each with its nodes."""
+    found = done.report["findings"]
+    return [(each["code"], each["nodes"]) for each in found if each["cause"] is None and each["severity"] != "info"]
