@@ -30,6 +30,7 @@ nav:
   - Install: install.md
   - From one instance to three: from-one-to-three.md
   - Diagnose:
+      - Access: access.md
       - Options and exit status: options.md
       - Troubleshooting: troubleshooting.md
       - Inventory: inventory.md

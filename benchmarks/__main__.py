@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from benchmarks import bundle, diagnosis, files, joining, large, live, publishing, transports, watching
+from benchmarks import bundle, diagnosis, files, first_run, joining, large, live, publishing, transports, watching
 
 LARGEST = (10_000, 10)
 """Accounts, and streams of an account, of the largest node directories."""
@@ -29,11 +29,12 @@ def whole() -> None:
     watching.main(watching.SECONDS, watching.ACCOUNTS, watching.STREAMS)
     asyncio.run(publishing.main(publishing.ROUNDS, publishing.ACCOUNTS, publishing.STREAMS))
     asyncio.run(joining.main(joining.ACCOUNTS, joining.STREAMS))
+    first_run.main(first_run.ROUNDS)
     transports.main()
 
 
 def small() -> None:
-    """Run each once on next to nothing, except the one that starts Docker and Kubernetes."""
+    """Run each once on next to nothing, except those that start containers."""
     diagnosis.main(1)
     files.main(1, 32, 2)
     bundle.main(1, 10, 20)

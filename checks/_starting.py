@@ -256,6 +256,8 @@ def _store(node: Node) -> str:
 
 
 def _own_file(node: Node) -> str:
-    """Return a file that belongs to the user that runs the server: its log, which it made itself."""
+    """Return a file that belongs to the user that runs the server: its log, else the directory of its resolver."""
     config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
-    return config.log_file.value if config is not None and config.log_file is not None else _CONFIGURATION
+    if config is not None and config.log_file is not None:
+        return config.log_file.value
+    return node.account_files.where if isinstance(node.account_files, Seen) else _CONFIGURATION

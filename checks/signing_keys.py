@@ -62,7 +62,8 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
     for key, (lacking, listed) in partly_listed_keys(cluster).items():
         yield _partly_listed(cluster, key, lacking, listed[0])
     used = accounts_with_streams(cluster)
-    unread = any(node.is_up and node.directory is None and node.name not in operators for node in cluster.nodes)
+    is_read = any(node.directory for node in cluster.nodes)
+    unread = is_read and any(node.is_up and node.directory is None for node in cluster.nodes)
     for key, accounts in retired_keys(cluster).items():
         holders = {
             node: (seen.where, len(held))

@@ -172,13 +172,15 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         node.name: accounts for node in cluster.nodes if (accounts := unlisted_accounts(node.stream_directories))
     }
     led = _led_without_files(cluster)
+    has_log = any(stream.assigned for stream in cluster.streams)
     every_led = frozenset[StreamKey]().union(*led.values())
     for stream in cluster.streams:
         if listed <= stream.directories:
             continue  # nearly all
         is_led = StreamKey(stream.account, stream.name) in every_led
         # which node has a stream of one replica is known from its server alone
-        if not stream.config.is_file or (stream.config.num_replicas == 1 and not is_led):
+        is_unassigned = has_log and not stream.assigned and stream.state is None
+        if not stream.config.is_file or (stream.config.num_replicas == 1 and not is_led) or is_unassigned:
             continue
         if stream.state is not None and cluster.observed_at - stream.state.created_at < YOUNG:
             continue  # the directories were listed before it was there

@@ -43,6 +43,7 @@ def pytest_collection_finish() -> None:
 
 UNIT = Path(__file__).parent / "unit"
 _SECONDS = {
+    "test_faults_on_hosts": 900, "test_first_run": 150,
     "test_faults": 436, "test_docker": 243, "test_join": 240, "test_ssh": 191, "test_logs": 183,
     "test_fix_actions": 174, "test_more_faults": 129, "test_kubernetes": 330, "test_fix_refusals": 109,
     "test_stores": 104, "test_removing_a_node": 80, "test_fix_meta": 77, "test_commands_work": 76,

@@ -14,6 +14,7 @@ from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import symphony_config
 from symphony_doctor.formats.logs.digest import LogDigest
+from symphony_doctor.formats.logs.journal import journal_lines
 from symphony_doctor.formats.logs.lines import Clock
 from symphony_doctor.formats.nats import jwt, raft_state
 from symphony_doctor.formats.nats.raft_state import RaftStateError
@@ -176,6 +177,7 @@ READERS: Final = {
     "credentials": Reader(_credentials, (InputError,), lambda: (samples.credentials().encode(),)),
     "context": Reader(_context, (InputError,), _contexts),
     "log": Reader(_log, (), _sound("log")),
+    "journald": Reader(journal_lines, (), lambda: (b'{"__REALTIME_TIMESTAMP":"1","MESSAGE":[65],"_PID":"7"}\n' * 2,)),
     "nginx": Reader(_load_balancer, (), _below("proxies", "nginx")),
     "haproxy": Reader(_load_balancer, (), _below("proxies", "haproxy")),
     "caddy": Reader(_load_balancer, (), _below("proxies", "caddy")),

@@ -29,6 +29,27 @@ FAULTS = {name: each for name, each in EXPECTED.items() if name not in ON_ONE_HO
     "dead-host": Expected("QU002", "error", lambda _: "quorum"),
 }
 
+SAME = {"route-partition": "RT003", "dead-host": "QU004"}
+"""The same fault as it looks from its own node."""
+
+SYMPTOMS = {
+    "absent-replica": {"JS002"},
+    "certificate-expired": {"RT006"},
+    "certificate-host": {"LG004"},
+    "config-pitfall": {"CF009"},
+    "foreign-jwt": {"AC009"},
+    "operator-differs": {"AC009", "JS003"},
+    "replica-diverged": {"JS003"},
+    "resolver-memory": {"JS003"},
+    "route-password": {"RT006", "LG004"},
+    "route-tls-one-side": {"RT006", "LG004"},
+    "system-account-differs": {"ID007", "RT006", "DL001"},
+    "too-few-files": {"SV006"},
+    "wizard-per-node": {"ID007"},
+    "wizard-showing": {"QU002"},
+}
+"""What is true, and reported as a root cause where the evidence of the fault itself is out of reach."""
+
 ACCESS = ("meta log", "Symphony seed", "monitoring port", "system account")
 ANY, FAULTY, SSH, NEVER = "any node", "its node", "`--ssh`", "no"
 """From where a fault is found, as the table has it."""

@@ -7,6 +7,7 @@ import contextlib
 import json
 import shutil
 import subprocess
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,10 +24,11 @@ from tests.integration import sshd
 from tests.integration.namespaces import OPERATOR, Hosts, hosts
 from tests.integration.program import Done
 
-from .machine import SERVICE_USER, Machine, booted, why_impossible
+from .machine import SERVICE_USER, Machine, booted, children, why_impossible
 
 DOMAIN = "example.com"
 BALANCER = f"symphony.{DOMAIN}"
+PROGRAM = "/usr/local/bin/symphony"
 UNIT = """\
 [Service]
 Type=exec
@@ -94,16 +96,34 @@ class HostLab(Lab):
         return self[name].sh("journalctl --unit symphony --output cat").out
 
     def _process(self, machine: Machine) -> Process:
-        pid = machine.outer_pid(int(machine.sh("systemctl show --value -p MainPID symphony").out))
-        with contextlib.suppress(OSError):
-            return processes.identify(pid or 0, Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1])
-        return Process(2**22, 0, ())
+        for pid in children(machine.init):
+            with contextlib.suppress(OSError):
+                if (words := Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1])[:1] == [PROGRAM]:
+                    return processes.identify(pid, words)
+        return Process(2**22, 0, ())  # none has this number
 
     def follow_services(self) -> None:
         """Take over the servers that were started on the hosts."""
         for node in self.state.nodes:
             node.process = self._process(self[node.address.name])
         self.save()
+
+    @contextlib.contextmanager
+    def following(self) -> Iterator[None]:
+        """Do that all the time while the doctor restarts nodes: the UI ports follow the servers of the lab."""
+        ended = threading.Event()
+
+        def follow() -> None:
+            while not ended.wait(0.5):
+                self.follow_services()
+
+        thread = threading.Thread(target=follow)
+        thread.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            thread.join()
 
     async def stop(self) -> None:
         self._booted.close()
@@ -120,7 +140,7 @@ class HostLab(Lab):
             "etc/hosts": "".join(f"{each}\n" for each in lines),
             "etc/systemd/system/symphony.service": UNIT.format(data="/opt/symphony", configuration="/opt/symphony"),
         }
-        binds = {self.root / name: "/opt/symphony", self.root.parent / "symphony": "/usr/local/bin/symphony"}
+        binds = {self.root / name: "/opt/symphony", self.root.parent / "symphony": PROGRAM}
         if not (self.root.parent / "symphony").exists():
             shutil.copy(self.state.server, self.root.parent / "symphony")
         namespace, key = self.network.namespace(name), self.root.parent / "key"

@@ -17,7 +17,7 @@ import symphony_doctor
 from tests.integration.program import PROGRAM, Done, assert_clean
 from tests.integration.sshd import SSHD
 
-PROGRAMS = ("systemd-nspawn", "journalctl", "nsenter", "ip", "ssh", "sudo")
+PROGRAMS = ("systemd-nspawn", "journalctl", "nsenter", "ip", "ssh", "sudo", "pkill", "script")
 SERVICE_USER = 990
 HOME = "/var/operator"
 """Of root: nothing in the real one takes part."""
@@ -39,6 +39,7 @@ _FILES = {
     "etc/ssh/sshd_config": (
         "HostKey /etc/ssh/key\nAuthorizedKeysFile /etc/ssh/key.pub\nUsePAM no\nPasswordAuthentication no\n"
         "KbdInteractiveAuthentication no\nStrictModes no\nKexAlgorithms curve25519-sha256\n"
+        "Subsystem sftp internal-sftp\n"
     ),
     "etc/ssh/ssh_config": "IdentityFile /etc/ssh/key\nIdentitiesOnly yes\n",
     # nothing else that this machine has enabled is started
@@ -89,15 +90,6 @@ class Machine:
         subprocess.run(
             self.command("sh", "-c", 'mkdir -p "${1%/*}"; cat > "$1"', "sh", path), input=text.encode(), check=True
         )
-
-    def outer_pid(self, pid: int) -> int | None:
-        """Return the number that a child of its systemd has outside."""
-        for child in _children(self.init):
-            with contextlib.suppress(OSError):
-                line = next(each for each in Path(f"/proc/{child}/status").read_text().splitlines() if "NSpid" in each)
-                if int(line.split()[-1]) == pid:
-                    return child
-        return None
 
 
 def why_impossible() -> str:
@@ -188,7 +180,7 @@ def _boot(
     until = time.monotonic() + _BOOTS_WITHIN
     while process.poll() is None and time.monotonic() < until:
         time.sleep(0.05)
-        for init in _children(process.pid):
+        for init in children(process.pid):
             if Path(f"/proc/{init}/root/run/sshd").exists() and Path(f"/proc/{init}/root/run/systemd/private").exists():
                 machine = Machine(name, folder / "root", init)
                 machine.sh("systemctl start host.target")
@@ -197,13 +189,14 @@ def _boot(
 
 
 def _halt(process: subprocess.Popen[bytes]) -> None:
-    for init in _children(process.pid):
+    for init in children(process.pid):
         with contextlib.suppress(ProcessLookupError):
             os.kill(init, signal.SIGKILL)
     process.wait(30)
 
 
-def _children(pid: int) -> list[int]:
+def children(pid: int) -> list[int]:
+    """Return the processes that one has started."""
     try:
         return [int(each) for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
     except OSError:

@@ -35,7 +35,7 @@ async def collect_journal(
     outputs: Outputs,
 ) -> Evidence[tuple[Log, ...]]:
     """Read the newest entries of a unit, on a ``remote`` host or on this machine. The text is added to ``outputs``."""
-    name = Path(f"journalctl -u {unit}")
+    name = Path(f"journalctl --unit {unit}")
 
     def digest(output: bytes) -> Evidence[tuple[Log, ...]]:
         outputs.contents[name] = journal.journal_lines(output)

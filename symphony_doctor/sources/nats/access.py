@@ -59,6 +59,7 @@ class ServerQuery(Struct, frozen=True):
             if used:
                 found += (UsedAccess(Means.ACCOUNT_CREDENTIALS, each.label, each.account or "") for each in ordinary)
             else:
+                rest += () if any(isinstance(each, ServerAnswers) for each in found) else (self._greetings(),)
                 rest += (self._monitoring(), *map(self._as_account, (*own, *ordinary, *users.owners)))
             more = await asyncio.gather(service, *(tasks.begin(at, each) for at, each in enumerate(rest)))
         return [*found, *(each for part in more for each in part)]
@@ -84,8 +85,10 @@ class ServerQuery(Struct, frozen=True):
                 continue
             failed = failed or found
             notes += (replace(used, failure=why) for reason, why in reasons.items() if reason in _REJECTED)
-        greeted = failed or [each async for each in self.finder.results()]
-        return [*greeted, *notes], False, ordinary
+        return [*failed, *notes], False, ordinary
+
+    async def _greetings(self) -> list[Observation]:
+        return [each async for each in self.finder.results()]
 
     async def _as_account(self, user: Credentials) -> list[Observation]:
         asking = partial(query_account, self.finder, user, self.reading, self.seconds)

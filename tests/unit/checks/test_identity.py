@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.finding import Subject
 from symphony_doctor.model.identity import Flaw, OperatorIdentity, Preloaded
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, SYSTEM, changed, healthy, token
@@ -266,3 +266,28 @@ def test_id002_near_miss_signing_keys_and_strict_operator(tmp_path: Path) -> Non
             tree.write(name, f"accounts/{each.key}.jwt", signed[each.jwt])
     for code in ("ID001", "ID002", "ID003", "ID005", "AC002", "AC003"):
         assert silent(code, tree.cluster())
+
+
+REJECTED = Missing.of(Reason.IDENTITY_REFUSED, "node2:4222", name="symphony.config")
+
+
+@pytest.mark.parametrize("why", [REJECTED, Missing.of(Reason.NOT_SYSTEM_ACCOUNT, "node2:4222")])
+def test_id007_fault_one_node_rejects_the_user(why: Missing) -> None:
+    finding = only("ID007", changed(healthy(), "node2", server=why))
+    assert (finding.nodes, finding.remedies[0].lines) == (("node2",), ("symphony-doctor run --ssh",))
+
+
+def test_id007_absent() -> None:
+    assert silent("ID007", healthy())
+
+
+def test_id007_near_miss_all_nodes_reject_the_user() -> None:
+    """The seed is wrong, and the nodes agree."""
+    cluster = healthy()
+    for node in cluster.nodes:
+        cluster = changed(cluster, node.name, server=REJECTED)
+    assert "rejected a user" in skipped("ID007", cluster)
+
+
+def test_id007_near_miss_a_node_is_down() -> None:
+    assert "down" in skipped("ID007", changed(healthy(), "node2", server=Missing.of(Reason.SERVER_DOWN)))

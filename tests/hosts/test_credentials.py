@@ -1,0 +1,179 @@
+"""``credentials`` and ``join`` where symphony.config has only the seeds that the specification lists."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+
+import nats.errors
+import pytest
+
+from symphony_doctor.formats.nats import jwt
+from symphony_doctor.lab import buckets, control
+from symphony_doctor.lab.errors import LabError
+
+from .lab import HostLab, lab_of_hosts, roots
+from .machine import HOME
+
+pytestmark = pytest.mark.cluster
+
+BUCKET = buckets.EXTENSION_BUCKETS[0]
+
+
+@pytest.fixture
+def lab(tmp_path: Path) -> Iterator[HostLab]:
+    with lab_of_hosts(tmp_path) as made:
+        yield made
+
+
+@contextlib.contextmanager
+def writing(lab: HostLab) -> Iterator[list[int]]:
+    """Let a client write through node2 until the block ends; give the keys that were acknowledged."""
+    acknowledged: list[int] = []
+    stop = threading.Event()
+
+    async def write() -> None:
+        async with lab.client("alice", "node2") as client:
+            for number in count():
+                if stop.is_set():
+                    return
+                with contextlib.suppress(LabError):
+                    await buckets.put(client, f"$KV.{BUCKET}.written.{number}", b"x", within=2.0)
+                    acknowledged.append(number)
+                await asyncio.sleep(0.02)
+
+    thread = threading.Thread(target=lambda: asyncio.run(write()))
+    thread.start()
+    try:
+        yield acknowledged
+    finally:
+        stop.set()
+        thread.join()
+
+
+async def stored(lab: HostLab) -> set[int]:
+    async with lab.client("alice") as client:
+        wanted = {"subjects_filter": f"$KV.{BUCKET}.written.*"}
+        info = await buckets.request(client, f"STREAM.INFO.KV_{BUCKET}", wanted)
+    return {int(each.rpartition(".")[2]) for each in info["state"].get("subjects", ())}
+
+
+def restart_all(lab: HostLab) -> None:
+    lab.follow_services()
+    for name in lab.machines:
+        asyncio.run(lab.restart_node(name))
+        asyncio.run(lab.wait_healthy())
+
+
+def access(lab: HostLab, host: str, options: str = "") -> str:
+    done = lab[host].doctor(f"run --json --wait 60s {options}")
+    assert (done.status, roots(done)) == (0, [])
+    return str(done.report["access"][0]["means"])
+
+
+def fetch(lab: HostLab, name: str) -> Path:
+    path = lab.root.parent / name
+    path.write_bytes((lab["node1"].root / HOME[1:] / name).read_bytes())
+    return path
+
+
+def system_jwts(lab: HostLab) -> set[bytes]:
+    return {(node.directory / "accounts" / f"{lab.keys.identity.system.key}.jwt").read_bytes() for node in lab.nodes}
+
+
+def test_a_key_is_added_with_one_restart_and_removed_again(lab: HostLab) -> None:
+    node1, (before,) = lab["node1"], system_jwts(lab)
+    pids = [node.pid for node in lab.nodes]
+    for options, status in (("--dry-run", 0), ("", 1)):
+        done = node1.doctor(f"credentials {options}")
+        assert (done.status, "Restart node1: systemctl restart symphony" in done.out) == (status, True)
+    assert (system_jwts(lab), node1.sh("ls").out) == ({before}, "")
+    with writing(lab) as acknowledged:
+        assert node1.doctor("credentials --yes").status == 0
+    lab.follow_services()
+    assert [node.pid == pid for node, pid in zip(lab.nodes, pids, strict=True)] == [False, True, True]
+    assert node1.sh("stat -c %a system.creds").out == "600\n"
+    assert len(system_jwts(lab)) == 1
+    restart_all(lab)
+    assert acknowledged
+    assert set(acknowledged) <= asyncio.run(stored(lab))
+    assert access(lab, "node1", "--creds system.creds --no-seeds") == "system credentials"
+    assert access(lab, "node3", "--ssh --timeout 30s") == "system seed"
+    assert "restart" not in lab["node2"].doctor("credentials --repair").out
+    assert node1.doctor("fix undo --yes").status == 0
+    restart_all(lab)
+    (after,) = system_jwts(lab)
+    assert (jwt.decode(after).signing_keys, jwt.decode(after).key_salt) == (jwt.decode(before).signing_keys, "")
+    assert access(lab, "node1") == "symphony seed"
+    assert node1.doctor("run --creds system.creds").status == 3
+
+
+@pytest.mark.parametrize("then", ["continue", "undo"])
+@pytest.mark.parametrize("killed", ["before", "after"])
+def test_a_run_that_is_killed_around_the_restart(lab: HostLab, killed: str, then: str) -> None:
+    restart = "systemctl restart symphony; " * (killed == "after")
+    lab["node1"].write("/run/service", f"{restart}pkill -KILL -f 'symphony-doctor credentials'")
+    with writing(lab) as acknowledged:
+        assert lab["node1"].doctor("credentials --yes --service 'sh /run/service'").status != 0
+        assert "interrupted" in lab["node1"].doctor("fix log").out
+        lab["node1"].doctor("run --select QU --wait 30s")
+        done = lab["node1"].doctor("credentials --yes" if then == "continue" else "fix undo --yes")
+    assert done.status == 0, done
+    assert ("Restart node1" in done.out) == ((killed, then) == ("before", "continue"))
+    restart_all(lab)
+    assert set(acknowledged) <= asyncio.run(stored(lab))
+    assert access(lab, "node2") == ("system seed" if then == "continue" else "symphony seed")
+
+
+def test_no_restart_while_another_node_is_down(lab: HostLab) -> None:
+    before = system_jwts(lab)
+    asyncio.run(lab.stop_node("node3"))
+    done = lab["node1"].doctor("credentials --yes")
+    assert (done.status, "All writes would stop" in done.err) == (1, True)
+    assert (system_jwts(lab), lab.node("node1").pid is not None) == (before, True)
+
+
+def test_only_credentials_for_repairs_can_change_anything(lab: HostLab) -> None:
+    lab.set_system_seed(is_there=True)
+    lab["node1"].sh("symphony-doctor credentials --expires 2d; symphony-doctor credentials --repair")
+
+    async def push(name: str) -> int:
+        async with control.connected(lab.urls(), fetch(lab, name)) as client:
+            assert len(await control.ping(client, "JSZ", expect=3)) == 3
+            with contextlib.suppress(nats.errors.Error):
+                pushed = lab.keys.users[0].jwt.encode()
+                return len(await control.ask_servers(client, "$SYS.REQ.CLAIMS.UPDATE", pushed, expect=3))
+        return 0
+
+    assert [asyncio.run(push(name)) for name in ("system.creds", "repair.creds")] == [0, 3]
+    users = [jwt.decode(jwt.undecorated(fetch(lab, name).read_text())) for name in ("system.creds", "repair.creds")]
+    assert [(each.expires_at or 0) - (each.issued_at or 0) for each in users] == [2 * 86400, 3600]
+    lab["node1"].write(f"{HOME}/own.creds", lab.system_credentials.read_text())
+    assert lab["node1"].doctor("credentials --output own.creds").status == 2
+
+
+def test_join_gets_its_own_access_and_finds_the_data_directories(lab: HostLab) -> None:
+    lab.split()
+    nodes = "/etc/symphony ssh://node2.example.com/etc/symphony spare=ssh://node3.example.com/etc/symphony"
+    refused = lab["node1"].doctor(f"join {nodes} --yes")
+    assert (refused.status, "symphony-doctor credentials" in refused.err) == (2, True)
+    lab["node1"].sh("symphony-doctor credentials --yes")
+    lab["node3"].sh("systemctl stop symphony; cd /var/lib/symphony; rm -r storage accounts /etc/symphony/nats.config")
+    asyncio.run(_remove_peer(lab, "node3"))
+    with lab.following():
+        done = lab["node1"].doctor(f"join {nodes} --yes --temporary-keys --timeout 20s")
+    assert done.status == 0, done.out + done.err
+    lab["node3"].sh("test -d /var/lib/symphony/storage/jetstream; test ! -e /etc/symphony/storage")
+    with lab.following():
+        for machine in lab.machines.values():
+            machine.sh("systemctl restart symphony; symphony-doctor run --wait 60s")
+        assert access(lab, "node3") == "system seed"
+
+
+async def _remove_peer(lab: HostLab, name: str) -> None:
+    async with lab.system_client("node2") as system:
+        await buckets.request(system, "SERVER.REMOVE", {"peer": name}, within=30)
