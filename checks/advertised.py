@@ -60,6 +60,7 @@ def advertise_address(cluster: Cluster) -> Iterator[Finding | Gap]:
         text, where = advertised
         address = _split(text, _client_port(node))
         others = [name for name, own in owners.items() if address in own]
+        others = others or [each.name for each in cluster.nodes if _interface(each) == address]
         if len(others) == 1 and others[0] != node.name:
             entry = EvidenceEntry(node.name, where, _own(owners[node.name]), text)
             found.setdefault((others[0], text), []).append(entry)
@@ -131,6 +132,13 @@ def _advertised(node: Node) -> tuple[str, str] | None:
     return None
 
 
+def _interface(node: Node) -> _Address | None:
+    """Return the address that a server advertises without the setting: that of its own interface."""
+    config, own = node.configured("client_advertise"), _advertised(node)
+    is_default = isinstance(config, Seen) and all(each.path != ("client_advertise",) for each in config.value.settings)
+    return _split(own[0], _client_port(node)) if is_default and own is not None else None
+
+
 def _client_port(node: Node) -> int | None:
     """Return the client port of a node. VARZ comes last: it has the port that the server advertises."""
     listen = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
@@ -157,9 +165,6 @@ def _client_addresses(cluster: Cluster, node: Node) -> tuple[_Address, ...]:
     if isinstance(node.nats_config, Seen):
         listen = node.nats_config.value.client
         hosts.append(listen.host if listen is not None else None)
-        is_set = any(each.path == ("client_advertise",) for each in node.nats_config.value.settings)
-        if not is_set and node.nats_config.value.lacking("client_advertise") is None and (own := _advertised(node)):
-            hosts.append(_split(own[0], None)[0])  # without the setting, it is the address of an interface
     return tuple(dict.fromkeys((host.lower(), port) for host in hosts if host and host not in _EVERYWHERE and port))
 
 

@@ -189,7 +189,10 @@ class Report(Struct, frozen=True):
     @property
     def is_partial(self) -> bool:
         """Tell whether a node is known by its name or its greeting alone: there may be more nodes, and faults."""
-        return not self.nodes or any(not {"files", "nats", "account"} & set(node.sources) for node in self.nodes)
+        sources = [set(node.sources) for node in self.nodes]
+        # an ordinary account adds to the files of one node; alone it sees too little
+        enough = {"files", "nats", "account"} if any("files" in each for each in sources) else {"files", "nats"}
+        return not sources or any(each.isdisjoint(enough) for each in sources)
 
     @property
     def is_healthy(self) -> bool:

@@ -191,9 +191,11 @@ class NodeShell(Struct, frozen=True):
             'umask 077; mkdir -p -- "$d" "$(dirname -- "${2:-$f}")"; if [ -e "$f" ]; then '
             '[ -z "$2" ] || [ -e "$2" ] || { cp -p -- "$f" "$2.part"; mv -- "$2.part" "$2"; }; '
             'cp -p -- "$f" "$t"; cat > "$t"; else cat > "$t"; '
+            # in /etc, the directory is root's; the server's own is its working directory
+            '[ -z "$3" ] || [ "$(stat -c %u -- "$d")" != 0 ] || d=$3; '
             'chown "$(stat -c %u:%g -- "$d")" "$t" || :; fi; sync -- "$t" 2>/dev/null || :; mv -f -- "$t" "$f"'
         )
-        await self.run(script, path, kept, what=f"write {path}", data=content)
+        await self.run(script, path, kept, str(self.place.working_directory or ""), what=f"write {path}", data=content)
 
     @staticmethod
     def unfinished(path: str) -> str:

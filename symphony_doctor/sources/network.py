@@ -174,7 +174,9 @@ class _Network:
 
         async def follow(address: Address) -> None:
             asking = partial(self._finder.greetings.of, address)
-            greeted = await self._do(address.who, "searching", 0.0, asking, partial(unreachable_address, address))
+            greeted = await self._do(
+                address.who, "connecting", self._request.seconds, asking, partial(unreachable_address, address)
+            )
             probes = [self._tasks.begin(("route", each), self._route(*each)) for each in self._routes]
             # the names in routes are better: certificates contain them
             done, _ = await asyncio.wait(probes, timeout=_ROUTES_FIRST) if probes else (set(), set())

@@ -293,6 +293,8 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
 
 def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:
     """Say what was not asked for, and how it gets into a bundle."""
+    if not any(node.is_up or isinstance(node.nats_config, Seen) for node in cluster.nodes):
+        return
     if unread := [node.name for node in cluster.nodes if node.directory is None]:
         yield f"Missing: the files and logs of {listing(unread)}. Use --ssh, or collect a bundle on each node"
     for node in cluster.nodes:

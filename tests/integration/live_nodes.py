@@ -16,7 +16,7 @@ def assert_seen_whole(lab: Lab, urls: Iterable[str], environment: dict[str, str]
     arguments = ("run", "--format", "json", *nodes, "--creds", str(lab.system_credentials))
     done = doctor(*arguments, environment=environment)
     assert done.codes == set()
-    assert done.status == 0
+    assert done.status == 0, [each["reason"] for each in done.report["checks"] if each["unproven"]]
     everyone = sorted(node.name for node in lab.nodes)
     coverage = done.report["summary"]["coverage"]
     assert [sorted(coverage[source]) for source in ("files", "nats", "info", "http")] == [everyone] * 4

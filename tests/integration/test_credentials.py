@@ -346,7 +346,8 @@ def test_credentials_are_named_for_what_is_wrong_with_them(lab: Lab, tmp_path: P
     assert "which this cluster does not have" in title
 
     alice = lab.credentials_of("alice")
-    assert "is not the system account" in " ".join(run("--server", lab.urls()[0], "--creds", alice).out.split())
+    (access,) = run("--server", lab.urls()[0], "--creds", alice).report["access"]
+    assert (access["means"], access["source"]) == ("account credentials", str(alice))
 
 
 def test_revoked_credentials(start: Callable[..., Lab], tmp_path: Path) -> None:

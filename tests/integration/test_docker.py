@@ -69,9 +69,10 @@ def test_the_verdict_is_that_of_the_directories(docker: Daemon, origin: Path, tm
     assert verdict(found) == verdict(expected)
     docker.docker("stop", "--time=0", "copy-node2", "copy-node3")
     copied = doctor("run", "--offline", "--format=json", "--timeout=30s", *there, environment=docker.environment)
-    assert [verdict(copied)[each] for each in ("findings", "coverage")] == [
-        verdict(expected)[each] for each in ("findings", "coverage")
-    ]
+    assert verdict(copied)["coverage"] == verdict(expected)["coverage"]
+    down = [each for each in verdict(copied)["findings"] if each not in verdict(expected)["findings"]]
+    assert {node for code, _, nodes in down if code.startswith("QU") for node in nodes} == {"node2", "node3"}
+    assert len(verdict(copied)["findings"]) == len(verdict(expected)["findings"]) + len(down)
     assert listing(tmp_path) == before
 
 

@@ -24,7 +24,7 @@ from symphony_doctor.testing import installed_checks, judge
 from .broken_clusters import RECORD, Broken
 
 PROGRAMS = (
-    "awk", "chronyc", "curl", "df", "docker", "du", "find", "grep", "kubectl", "ls", "nats", "nats-server", "nc",
+    "awk", "chronyc", "curl", "df", "docker", "du", "find", "grep", "kubectl", "ls", "nats", "nc",
     "nsc", "openssl", "ping", "scp", "sudo", "symphony-doctor", "timedatectl", "tr",
 )  # fmt: skip
 """All that remedies may start."""

@@ -67,6 +67,14 @@ def test_ex001_fault_wrong_replica_count(start: Callable[..., Lab]) -> None:
         assert (status, found(report, "EX001")) == (0, [("warning", ("node1", "node2", "node3"))])
 
 
+def test_id007_fault_the_wizard_ran_on_a_node_whose_files_are_not_read(start: Callable[..., Lab]) -> None:
+    """With the files of node1 alone, node2 rejects a user from node1's seed."""
+    lab = start(nodes=3)
+    asyncio.run(lab.break_("wizard-per-node", "node2"))
+    status, report = Doctor(lab).run_with("--node", str(lab.node("node1").directory), "--timeout", "10s")
+    assert (status, found(report, "ID007")) == (1, [("critical", ("node2",))])
+
+
 def test_credentials_are_told_apart_by_the_servers(start: Callable[..., Lab]) -> None:
     lab = start(nodes=1)
     asyncio.run(helpers.start_service(lab))
@@ -78,7 +86,7 @@ def test_credentials_are_told_apart_by_the_servers(start: Callable[..., Lab]) ->
 
 def test_without_credentials_the_service_is_not_asked(start: Callable[..., Lab]) -> None:
     lab = start(nodes=1)
-    status, report = Doctor(lab).run("both")
+    status, report = Doctor(lab).run("both", "--no-seeds")
     assert status == 0
     assert status_of(report, "EX001")[0] == "skipped"
     assert "a second --creds" in status_of(report, "EX001")[1]

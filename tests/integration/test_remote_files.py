@@ -158,7 +158,7 @@ def without_disk(found: NodeFiles) -> NodeFiles:
     """Leave out the host, and what changes while the tests run."""
     assert isinstance(found.store, Seen), found.store
     store = replace(found.store, value=replace(found.store.value, disk=None))
-    return replace(found, store=store, directory=found.directory.removeprefix("ssh://elsewhere"))
+    return replace(found, store=store, directory=found.directory.removeprefix("ssh://elsewhere"), host="")
 
 
 def settled(files: FileSystem, path: Path, limit: int = 100) -> Evidence[bytes]:
@@ -293,7 +293,7 @@ def test_a_link_that_was_found_is_not_followed_out_of_the_directory(
     assert isinstance(found.account_files, Seen)
     flaws = {each.name: each.token for each in found.account_files.value if not hasattr(each.token, "subject")}
     assert set(flaws) == {"out.jwt", "in.jwt", "torn.jwt"}
-    assert "which the doctor does not trust" in str(flaws["out.jwt"])
+    assert "which is not trusted" in str(flaws["out.jwt"])
     assert str(flaws["in.jwt"]) == str(flaws["torn.jwt"])
 
 
@@ -400,7 +400,7 @@ def test_nothing_is_read_without_end(tmp_path: Path) -> None:
 
     files = RemoteFiles(Endless(), tmp_path, "ssh://n1/node")
     numbers = iter(range(sys.maxsize))
-    with pytest.raises(UnreachedError, match="more than 16 levels"):
+    with pytest.raises(UnreachedError, match="more than 32 levels"):
         asyncio.run(files.settle(lambda: files.read_file(f"/node/{next(numbers)}", 1), Deadline.after(60)))
 
 

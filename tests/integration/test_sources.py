@@ -71,7 +71,7 @@ def test_greetings_need_no_credentials(lab: Lab) -> None:
         ("node3", ["info"]),
     ]
     assert done.check("RT004")["status"] == "passed"
-    assert "no system-account credentials" in done.check("JS003")["reason"]
+    assert "no access to the system account" in done.check("JS003")["reason"]
 
 
 def test_one_server_leads_to_all(lab: Lab) -> None:
@@ -84,8 +84,8 @@ def test_one_server_leads_to_all(lab: Lab) -> None:
 def test_credentials_of_another_account(lab: Lab) -> None:
     """Credentials that are good, and not the system account's: said so, and nothing is taken for well."""
     done = look(lab, "--creds", lab.symphony_credentials)
-    assert done.status == 3
-    assert "which is not the system account" in all_nats_missing(done)
+    assert (done.status, [each["means"] for each in done.report["access"]]) == (0, ["account credentials"])
+    assert "no access to the system account" in done.check("JS003")["reason"]
     assert done.check("JS003")["status"] == "skipped"
 
 
@@ -282,7 +282,7 @@ def test_an_address_of_no_node_that_refuses_is_named(lab: Lab) -> None:
 @pytest.mark.parametrize(
     ("given", "status", "said"),
     [
-        (["--offline"], 0, "use --creds FILE or --context NAME"),
+        (["--offline"], 0, "use `symphony-doctor credentials`, or --creds FILE"),
         (["--creds"], 0, "NATS yes yes yes"),
         (["--server", "127.0.0.1:1"], 3, "127.0.0.1:1 refuses connections"),
     ],

@@ -51,13 +51,15 @@ def test_without_the_authority_the_reason_names_the_option(start: Callable[..., 
     """Servers that cannot be verified are not asked; what needs no credentials is judged all the same."""
     lab = start(nodes=3, tls=True)
     nodes = [argument for node in lab.nodes for argument in ("--node", str(node.directory))]
-    status, report, errors = run(*nodes, "--creds", str(lab.system_credentials))
+    credentials = ("--creds", str(lab.system_credentials))
+    assert run(*nodes, *credentials)[0] == 0, "the nodes of this machine have the CA certificate"
+    status, report, errors = run("--server", ",".join(lab.urls()), *credentials)
     assert status == 3
     assert errors == ""
     assert above_info(report) == []
     assert "--tlsca FILE" in reasons(report, "JS003")
     outcome = {check["code"]: check["status"] for check in report["checks"]}
-    assert {outcome[code] for code in ("RT003", "RT007", "SV003", "QU001")} == {"passed"}
+    assert {outcome[code] for code in ("SV001", "QU001")} == {"passed"}
 
 
 def test_lg004_near_miss_the_doctors_own_look_at_a_route_port_with_tls(start: Callable[..., Lab]) -> None:

@@ -59,8 +59,7 @@ def test_the_timer_runs_every_five_minutes_and_starts_the_service() -> None:
 
 def test_the_service_writes_the_textfile_with_options_that_there_are() -> None:
     service = unit("symphony-doctor.service")["Service"]
-    variable, _, default = shlex.split(service["Environment"])[0].partition("=")
-    program, name, *arguments = shlex.split(service["ExecStart"].replace(f"${variable}", default))
+    program, name, *arguments = shlex.split(service["ExecStart"].replace("$OPTIONS", "--ssh op"))
     assert (program, name, service["Type"], service["SuccessExitStatus"]) == (PROGRAM, "run", "oneshot", "1 3")
     values, rest, _order = command.make_parser(
         command.make_context("run", ["--help"], parent=None, resilient_parsing=True)

@@ -55,7 +55,8 @@ class ServerQuery(Struct, frozen=True):
             own = [users.symphony] if users.symphony is not None else []
             service = tasks.begin("service", self._service(own))
             found, used, ordinary = await self._as_system(users)
-            rest = [self._service(ordinary)]
+            # beside a system user, further credentials have no other purpose
+            rest = [self._service(ordinary, is_asked=used and len(ordinary) < len(users.given))]
             if used:
                 found += (UsedAccess(Means.ACCOUNT_CREDENTIALS, each.label, each.account or "") for each in ordinary)
             else:
@@ -112,13 +113,13 @@ class ServerQuery(Struct, frozen=True):
             self.tell(each)
         return [*found, *([UsedAccess(Means.MONITORING_PORT)] if found else [])]
 
-    async def _service(self, users: Iterable[Credentials]) -> list[Observation]:
+    async def _service(self, users: Iterable[Credentials], *, is_asked: bool = False) -> list[Observation]:
         if not (every := tuple(users)):
             return []
         asking = partial(cluster_info, self.finder, every, self.seconds)
         info = await self.reading.control.do(
             "services", "reading the replica count", self.seconds, asking, lambda why: why
         )
-        # the user did not ask for this service, and not every account imports it
-        is_optional = isinstance(info, Missing) and info.state is not State.INTERRUPTED
+        # not every account imports this service
+        is_optional = not is_asked and isinstance(info, Missing) and info.state is not State.INTERRUPTED
         return [ServiceAnswer(replace(info, state=State.NOT_ASKED) if is_optional else info)]

@@ -386,6 +386,8 @@ class RemoteFiles:
         """Note which links in a directory that was listed lead out of it and of the node's."""
         for link in (f"{directory}/{name}" for name in names):
             self._listed_links.add(link)
+            if "/systemd/system" in directory:
+                continue  # of its hundreds of links, hardly any is read
             # all links take the same round, and only a read through one has to wait for it
             with suppress(_NotHereYetError):
                 self._follows_out(link)

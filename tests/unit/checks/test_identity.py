@@ -273,11 +273,13 @@ REJECTED = Missing.of(Reason.IDENTITY_REFUSED, "node2:4222", name="symphony.conf
 
 @pytest.mark.parametrize("why", [REJECTED, Missing.of(Reason.NOT_SYSTEM_ACCOUNT, "node2:4222")])
 def test_id007_fault_one_node_rejects_the_user(why: Missing) -> None:
+    """The others accept it."""
     finding = only("ID007", changed(healthy(), "node2", server=why))
     assert (finding.nodes, finding.remedies[0].lines) == (("node2",), ("symphony-doctor run --ssh",))
 
 
 def test_id007_absent() -> None:
+    """All nodes accept the user."""
     assert silent("ID007", healthy())
 
 
@@ -290,4 +292,5 @@ def test_id007_near_miss_all_nodes_reject_the_user() -> None:
 
 
 def test_id007_near_miss_a_node_is_down() -> None:
+    """A server that is down rejects nothing."""
     assert "down" in skipped("ID007", changed(healthy(), "node2", server=Missing.of(Reason.SERVER_DOWN)))

@@ -41,7 +41,7 @@ def test_one_directory_that_may_not_be_read() -> None:
 @pytest.mark.parametrize("kind", [Kind.SERVER, Kind.JETSTREAM])
 def test_without_credentials(kind: Kind) -> None:
     text = page(without(healthy(), kind, missing=UNASKED))
-    assert "--creds FILE or --context NAME with system-account credentials" in " ".join(text.split())
+    assert "`symphony-doctor credentials`, or --creds FILE of the system account" in " ".join(text.split())
     assert text.count("no system-account credentials") == 1
 
 

@@ -136,8 +136,7 @@ ACCESS  10.0.0.3:4222 did not answer within 5 s
   – Routes          skipped: unknown reason
   – Streams         skipped: unknown reason
 
-No problem found, but not everything was checked: 2 checks passed. 3 checks
-skipped.
+No problem found, but not everything was checked: 2 checks passed, 3 skipped.
 """
     )
 
