@@ -15,3 +15,5 @@ class Instance(Struct, frozen=True):
     unit: str = ""
     working_directory: str = ""
     is_running: bool | None = None
+    has_own_network: bool = False
+    """its process is in another network namespace than the doctor, so loopback does not lead to it"""

@@ -66,7 +66,7 @@ def _client_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -
     client = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
     if client is not None and client.host:
         return client.host
-    if is_here(node, outside) and isinstance(node.instance, Seen):
+    if is_here(node, outside) and isinstance(node.instance, Seen) and not node.instance.value.has_own_network:
         return _LOOPBACK
     found = _host_of(node, files)
     if found is None and len(files) == 1 and is_here(node, outside):

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Seen
@@ -103,7 +104,15 @@ def local_instance(node: NodeDirectory, servers: LocalServers) -> Instance | Non
     working = {str(path) for server in own if (path := _working_directory(server.process))}
     unit = _unit_of(node.directory, servers.search, servers.units())
     name = next((each for server in own if (each := _unit_in(server.process))), "")
-    return _instance(unit, working, has_process=bool(own), sees_all=os.geteuid() == 0, unit_name=name)
+    found = _instance(unit, working, has_process=bool(own), sees_all=os.geteuid() == 0, unit_name=name)
+    return found and replace(found, has_own_network=any(_has_own_network(each.process) for each in own))
+
+
+def _has_own_network(process: Path) -> bool:
+    try:
+        return not (process / "ns" / "net").samefile("/proc/thread-self/ns/net")
+    except OSError:
+        return False
 
 
 def remote_instance(node: NodeDirectory, files: RemoteFiles) -> Instance | None:
