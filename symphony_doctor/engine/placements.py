@@ -106,8 +106,8 @@ class _Places:
         untold = (
             tuple(node for node, accounts in self._told.items() if stream.account not in accounts) if self._told else ()
         )
-        lists = (stream.leaders, stream.listed_by, stream.directories, unseen, untold)
-        alike = (everywhere, stream.config.is_file, *lists)
+        lists = (stream.leaders, stream.listed_by, stream.directories, stream.assigned, unseen, untold)
+        alike = (stream.config.num_replicas, stream.config.is_file, *lists)
         if alike not in self._alike:
             self._alike[alike] = self._reached(self._listed(stream, everywhere=everywhere))
         return self._alike[alike]
@@ -121,7 +121,11 @@ class _Places:
             elif node.name in stream.listed_by or node.name in stream.directories:
                 state = CopyState.HELD
             elif self._lacks(node, stream):
-                state = CopyState.ABSENT if everywhere else CopyState.NONE
+                state = CopyState.ABSENT if everywhere or node.name in stream.assigned else CopyState.NONE
+            elif node.name in stream.assigned:
+                state = CopyState.HELD
+            elif len(stream.assigned) >= max(stream.config.num_replicas, 1):
+                state = CopyState.NONE
             copies.append(_PLAIN[state])
         return copies
 

@@ -67,7 +67,7 @@ class CopyState(StrEnum):
 
     By the leader's word: leader, replica, lagging, offline (not heard, or its server is down), none (not
     assigned to this node). absent: assigned, and the server or its directory does not have it. Where no
-    leader told: held, unknown.
+    leader told: held (by its server, its directory or the log of the meta group), unknown.
     """
 
     LEADER = "leader"

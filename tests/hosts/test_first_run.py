@@ -74,6 +74,14 @@ def test_a_healthy_cluster_takes_twelve_lines_and_ends_with_the_next_command(
     assert lab["node1"].doctor("run --format nagios").status == 0
 
 
+def test_streams_has_the_replicas_on_other_nodes_from_the_meta_log(lab: HostLab) -> None:
+    streams = json.loads(lab["node1"].doctor("streams --no-seeds --json").out)["streams"]
+    assert {each["replicas"] for each in streams} == {1, 3}
+    for each in streams:
+        states = sorted(copy["state"] for copy in each["copies"].values())
+        assert states == ["held"] * each["replicas"] + ["none"] * (3 - each["replicas"]), each
+
+
 def test_the_best_means_at_hand_is_used(lab: HostLab) -> None:
     assert means(lab["node1"].doctor("run --json --no-seeds")) == ["meta log"]
     assert means(lab["node1"].doctor("run --json")) == ["symphony seed", "meta log"]
