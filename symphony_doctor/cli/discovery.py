@@ -13,7 +13,7 @@ from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.sources.discovery.search import Search
+from symphony_doctor.sources.discovery.search import DENIED, Search
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SshHost, is_user_name
@@ -55,14 +55,22 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
     The first of these that has any: the current directory, the nodes of this machine, the Compose project here.
     Credentials can come with servers, by a context or by NATS_URL. If these are of another cluster, no node is taken.
     """
-    search = next((each for each in _places(offline=offline) if each.found), None)
-    if search is not None and wanted.is_any and (servers := log_in(wanted, os.environ, named=False).servers):
+    looked: list[str] = []
+    for search in _places(offline=offline):
+        if search.found:
+            break
+        looked += search.looked
+    else:
+        for place in dict.fromkeys(each for each in looked if each.endswith(DENIED)):
+            click.echo(printable(f"Cannot look for a node in {place}"), err=True)
+        return ()
+    if wanted.is_any and (servers := log_in(wanted, os.environ, named=False).servers):
         from symphony_doctor.sources.discovery.peers import is_any_of
 
         if not run_interruptible(is_any_of(servers, (each.node for each in search.found), seconds)):
             return ()
     nodes: list[NodeDirectory] = []
-    for each in search.found if search is not None else ():
+    for each in search.found:
         click.echo(f"Found node {_shown(each.node)}: {each.why}", err=True)
         nodes.append(_distinct_name(each.node, nodes))
     return tuple(nodes)

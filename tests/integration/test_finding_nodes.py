@@ -209,9 +209,10 @@ def test_what_this_user_may_not_see(origin: Path, tmp_path: Path) -> None:
     (home / "symphony").chmod(0)
     environment = {**NO_CONTEXT, "HOME": str(home)}
     try:
-        done = doctor("run", "--local", "--offline", environment=environment, directory=tmp_path, powerless=True)
-        assert (done.status, done.out) == (2, "")
-        assert f"{home}/symphony: permission denied; run as its owner or as root" in done.err
+        for search in (["--local"], []):
+            done = doctor("run", *search, "--offline", environment=environment, directory=tmp_path, powerless=True)
+            assert (done.status, done.out) == (2, "")
+            assert f"{home}/symphony: permission denied; run as its owner or as root" in done.err
         (tmp_path / "compose.yaml").write_text("services: {symphony: {volumes: ['./home/symphony:/d']}}\n")
         done = doctor("run", "--docker", "--offline", environment=environment, directory=tmp_path, powerless=True)
         assert (done.status, done.out) == (2, "")

@@ -15,6 +15,8 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 FILES = ("symphony.config", "nats.config")
 """A directory with one of them is a node's."""
 
+DENIED = "permission denied; run as its owner or as root"
+
 
 class FoundNode(Struct, frozen=True):
     """A node's directory, and how it was found."""
@@ -46,7 +48,7 @@ class Search(Struct):
                 if stat.S_ISREG((directory / name).stat().st_mode):
                     return True
             except PermissionError:
-                self.note(f"{directory}: permission denied; run as its owner or as root")
+                self.note(f"{directory}: {DENIED}")
                 return False
             except (OSError, ValueError):
                 continue
