@@ -22,9 +22,9 @@ _WORDS: Final = {
 def access_words(report: Report) -> str:
     """Say by which means the state of the servers was obtained; nothing if no server was reached."""
     used = [each for each in report.access if each.failure is None]
-    words = ", ".join(
-        dict.fromkeys(_WORDS[each.means].format(source=each.source, account=each.account) for each in used)
-    )
+    # the name of a file is enough for one line; the JSON report has its path
+    said = (_WORDS[each.means].format(source=each.source.rpartition("/")[2], account=each.account) for each in used)
+    words = ", ".join(dict.fromkeys(said))
     if any(each.means.is_system for each in used):
         return one_line(words)
     if not words and not any("info" in node.sources for node in report.nodes):
