@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy
-from symphony_doctor.model.prediction import Prediction
+from symphony_doctor.model.prediction import Loss, Prediction
 from symphony_doctor.model.refusal import condition, operations, refusal
 from symphony_doctor.model.report import ReportedFinding
 
@@ -31,11 +31,11 @@ def safeguard(
 def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, str]) -> Remedy:
     for operation, nodes in operations(remedy.commands).items():
         forecast = prediction.forecast(operation, nodes)
-        if forecast.losses:
-            loss = forecast.losses[0]
+        loss = next(iter(forecast.risks), None)
+        if isinstance(loss, Loss):
             name = loss.node if loss.node in prediction.node_names else prediction.peer_name(loss.node)
             code = procedures.get(name) or procedures.get(loss.node)
             return Remedy(refusal(operation, replace(loss, node=name), code), (), refused_action=remedy.action)
-        if forecast.unknown:
+        if loss is not None:
             return replace(remedy, title=f"{condition(operation, forecast)} Then: {remedy.title}")
     return remedy

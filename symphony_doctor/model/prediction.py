@@ -86,16 +86,31 @@ class Loss(Struct, frozen=True):
     streams: tuple[StreamKey, ...]
 
 
+class PossibleLoss(Struct, frozen=True):
+    """A loss on ``node`` that cannot be excluded, with the evidence that is ``missing``."""
+
+    node: str
+    missing: Missing
+
+
 class Forecast(Struct, frozen=True):
-    """What a step costs: ``losses``, and evidence that is missing to exclude further ones."""
+    """What a step costs: ``losses``, and evidence that is missing to exclude further ones.
+
+    Decide by ``risks``, which has both: without ``unknown``, empty ``losses`` prove nothing.
+    """
 
     losses: tuple[Loss, ...] = ()
     unknown: tuple[tuple[str, Missing], ...] = ()
 
     @property
+    def risks(self) -> tuple[Loss | PossibleLoss, ...]:
+        """Return the known losses, then those that cannot be excluded."""
+        return (*self.losses, *(PossibleLoss(node, missing) for node, missing in self.unknown))
+
+    @property
     def is_safe(self) -> bool:
         """Tell whether it is known that the step destroys nothing."""
-        return not self.losses and not self.unknown
+        return not self.risks
 
 
 class Prediction:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.prediction import Danger, Forecast, Loss
+from symphony_doctor.model.prediction import Danger, Forecast, Loss, PossibleLoss
 
 
 def operations(commands: Iterable[Command | str]) -> dict[Operation, tuple[str, ...]]:
@@ -26,8 +26,17 @@ def refusal(operation: Operation, loss: Loss, code: str | None = None) -> str:
     )
 
 
-def danger_words(loss: Loss) -> str:
-    """Say what a step would do to the data or to the cluster."""
+def objection(operation: Operation, forecast: Forecast) -> str:
+    """Say why a step must not be taken yet; return nothing only if it is known to be safe."""
+    for risk in forecast.risks:
+        return refusal(operation, risk) if isinstance(risk, Loss) else condition(operation, forecast)
+    return ""
+
+
+def danger_words(loss: Loss | PossibleLoss) -> str:
+    """Say what a step would do to the data or to the cluster, or what is unknown about that."""
+    if isinstance(loss, PossibleLoss):
+        return f"a loss of data cannot be excluded ({loss.missing.why})"
     what = f"{len(loss.streams)} streams" if len(loss.streams) != 1 else f"stream {loss.streams[0].name}"
     return {
         Danger.UNASSIGNED: f"the server would delete {what}",
@@ -43,7 +52,7 @@ def danger_words(loss: Loss) -> str:
 
 def condition(operation: Operation, forecast: Forecast) -> str:
     """Say what must be known before a step, as data could be lost."""
-    names = ", ".join(name for name, _ in forecast.unknown)
+    names = ", ".join(dict.fromkeys(risk.node for risk in forecast.risks))
     if operation is Operation.START:
         return (
             f"First make sure that storage/jetstream on {names} is not empty. If its disks are new, copy the storage "

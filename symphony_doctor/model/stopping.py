@@ -32,8 +32,8 @@ class StoppedStream(Struct, frozen=True):
 class Stopping(Struct, frozen=True):
     """What happens when ``nodes`` are stopped together.
 
-    ``peers_left`` of the meta group would be up, of which it needs ``peers_needed``. ``losses`` are what the next start
-    of the nodes would delete. ``mirrors`` counts mirrors that pause: they fill up again after the start.
+    ``peers_left`` of the meta group would be up, of which it needs ``peers_needed``. ``dangers`` are what the next
+    start of the nodes would delete. ``mirrors`` counts mirrors that pause: they fill up again after the start.
     ``unknown`` are the reasons why the answer could be wrong, by node. ``down`` are those of the nodes that are down.
     """
 
@@ -45,7 +45,7 @@ class Stopping(Struct, frozen=True):
     mirrors: int
     consumers: tuple[str, ...]
     """consumers, as ``STREAM > NAME``, that lack a replica already: the loss of another one can stop them"""
-    losses: tuple[Loss, ...]
+    dangers: tuple[Loss, ...]
     unknown: tuple[tuple[str, str], ...]
     down: tuple[str, ...] = ()
     unstartable: tuple[str, ...] = ()
@@ -62,7 +62,7 @@ class Stopping(Struct, frozen=True):
     def is_safe(self) -> bool:
         """Tell whether nothing speaks against it; with ``unknown`` evidence that proves nothing."""
         return self.keeps_quorum and not (
-            self.unavailable or self.consumers or self.losses or self.unstartable or self.loading
+            self.unavailable or self.consumers or self.dangers or self.unstartable or self.loading
         )
 
 
@@ -87,7 +87,7 @@ def stopping(cluster: Cluster, names: Iterable[str]) -> Stopping:
             unavailable.append(StoppedStream(stream, left, size // 2 + 1))
         elif left < size:
             weakened += 1
-    forecast = Prediction(cluster).forecast(Operation.RESTART, nodes)
+    risks = Prediction(cluster).forecast(Operation.RESTART, nodes).risks
     return Stopping(
         nodes=nodes,
         peers_left=len(members.difference(nodes)),
@@ -96,8 +96,11 @@ def stopping(cluster: Cluster, names: Iterable[str]) -> Stopping:
         weakened=weakened,
         mirrors=mirrors,
         consumers=tuple(sorted(_weak_consumers(cluster, staying))),
-        losses=forecast.losses,
-        unknown=(*_unknown(cluster, nodes), *((name, missing.why) for name, missing in forecast.unknown)),
+        dangers=tuple(each for each in risks if isinstance(each, Loss)),
+        unknown=(
+            *_unknown(cluster, nodes),
+            *((each.node, each.missing.why) for each in risks if not isinstance(each, Loss)),
+        ),
         down=tuple(node.name for node in cluster.nodes if node.is_down and node.name in nodes),
         unstartable=tuple(
             node.name for node in cluster.nodes if node.is_up and node.name in nodes and cannot_start(node)

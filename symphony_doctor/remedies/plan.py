@@ -15,7 +15,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.plan import DeclinedStep, Plan, PlannedStep
 from symphony_doctor.model.prediction import Prediction
-from symphony_doctor.model.refusal import condition, operations, refusal
+from symphony_doctor.model.refusal import objection, operations
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies.access import RepairAccess, missing_credentials
 from symphony_doctor.remedies.actions.procedure import PROCEDURE, is_procedure, parameters_of
@@ -177,11 +177,8 @@ def _with_cost(step: Step, prediction: Prediction, commands: Iterable[Command | 
         wanted[step.operation] = (*wanted.get(step.operation, ()), *step.targets)
     costs = []
     for operation, nodes in wanted.items():
-        forecast = prediction.forecast(operation, nodes)
-        if forecast.losses:
-            return Refusal(refusal(operation, forecast.losses[0]))
-        if forecast.unknown:
-            return Refusal(condition(operation, forecast))
+        if why := objection(operation, prediction.forecast(operation, nodes)):
+            return Refusal(why)
         streams = dict.fromkeys(each.name for each in prediction.affected(operation, nodes))
         if streams:
             costs.append(f"{_COSTS.get(operation, _UNAVAILABLE)}: {', '.join(streams)}")

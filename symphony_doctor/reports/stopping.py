@@ -62,7 +62,7 @@ def reasons_against(found: Stopping) -> Iterator[str]:
             f"- {plural(len(found.consumers), 'consumer')} could stop because a replica is already missing: "
             f"{listing(found.consumers, _MOST)}"
         )
-    for loss in found.losses:
+    for loss in found.dangers:
         streams = plural(len(loss.streams), "stream")
         text = _DANGERS.get(loss.danger, _DANGER).format(node=loss.node, streams=streams)
         yield f"- {text}. `symphony-doctor run` shows the repair."
@@ -89,7 +89,7 @@ def stopping_document(found: Stopping) -> dict[str, Any]:
         "weak_consumers": list(found.consumers),
         "data_at_risk": [
             {"node": loss.node, "reason": loss.danger.value, "streams": [key.name for key in loss.streams]}
-            for loss in found.losses
+            for loss in found.dangers
         ],
         "unstartable": list(found.unstartable),
         "loading": list(found.loading),

@@ -23,7 +23,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.model.prediction import Prediction
+from symphony_doctor.model.prediction import PossibleLoss, Prediction
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.report import Report
@@ -237,7 +237,12 @@ async def _must_be_healthy(
             f"{name} has {len(streams)} streams that its cluster does not know. Its next restart deletes them. "
             "`symphony-doctor run` shows how to keep them (DL001)"
         )
-    for lost in prediction.forecast(Operation.REMOVE, replaced).losses:
+    for lost in prediction.forecast(Operation.REMOVE, replaced).risks:
+        if isinstance(lost, PossibleLoss):
+            raise InputError(
+                f"It is unknown whether {lost.node} has the only copy of a stream. Start it again and add replicas "
+                "before it is replaced"
+            )
         raise InputError(
             f"{lost.node} has the only copy of {len(lost.streams)} streams. Start it again and add replicas before it "
             "is replaced"

@@ -95,16 +95,15 @@ def _looks(command: Command) -> bool:
 
 def obstacle(cluster: Cluster, name: str, operation: Operation) -> str:
     """Return why a node must not be started or restarted now; nothing where it may."""
-    losses = Prediction(cluster).forecast(operation, (name,)).losses
-    if losses:
-        return danger_words(losses[0])
+    for risk in Prediction(cluster).forecast(operation, (name,)).risks:
+        return danger_words(risk)
     node = cluster.node(name)
     if node is not None and loses_data(node):
         return "its data is not known to be on a persistent volume, and a new pod would start without it"
     if operation is Operation.START or cluster.size == 1 or node is None or not node.is_up:
         return ""
     found = stopping(cluster, (name,))
-    if name in absent_members(cluster) and not found.losses and not any(each.is_lost for each in found.unavailable):
+    if name in absent_members(cluster) and not any(each.is_lost for each in found.unavailable):
         # the other nodes work without it already
         return ""
     if found.is_safe and not found.unknown:

@@ -79,7 +79,7 @@ def test_a_node_that_would_leave_the_cluster_stays_up() -> None:
     """Somebody changed cluster.name in its nats.config, and its server still runs with the former name."""
     cluster = edited(other_cluster_name, "node2")
     found = stopping(cluster, ["node2"])
-    assert [(loss.node, loss.danger) for loss in found.losses] == [("node2", Danger.SEPARATION)]
+    assert [(loss.node, loss.danger) for loss in found.dangers] == [("node2", Danger.SEPARATION)]
     assert "node2 would leave the cluster at its next start" in "\n".join(stopping_lines(found, 3))
     assert stopping_document(found)["ok"] is False
     assert stopping(cluster, ["node1"]).is_safe
