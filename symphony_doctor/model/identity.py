@@ -24,6 +24,10 @@ class Tier(Struct, frozen=True):
     max_file: int
     max_streams: int
     max_consumers: int
+    max_stream_memory: int = 0
+    max_stream_file: int = 0
+    """the largest ``max_bytes`` of one stream; no limit unless it is positive"""
+    max_bytes_required: bool = False
 
 
 class Token(Struct, frozen=True):

@@ -91,6 +91,9 @@ class Server(Struct, frozen=True):
     settings: tuple[tuple[str, str], ...] = ()
     ha_assets: int = 0
     max_ha_assets: int = 0
+    tags: tuple[str, ...] | None = None
+    """``server_tags`` in lower case; ``None`` in bundles of earlier releases"""
+    unique_tag: str = ""
 
     def listener(self, port: Port) -> Listener | None:
         """Return what the server says of one of its ports; ``None`` where it listens on none."""

@@ -115,6 +115,7 @@ class Varz(msgspec.Struct):
     trusted_operators_claim: tuple[dict[str, Any], ...] = ()
     system_account: str = ""
     config_digest: str = ""
+    tags: tuple[str, ...] | None = ()
     connections: Whole = 0
     max_connections: Whole = 0
     max_subscriptions: Whole = 0
@@ -219,6 +220,8 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         ha_assets=varz.jetstream.stats.ha_assets if varz.jetstream and varz.jetstream.stats else 0,
         max_ha_assets=varz.jetstream.limits.max_ha_assets if varz.jetstream and varz.jetstream.limits else 0,
         settings=tuple(_settings(varz)),
+        tags=tuple(tag.lower() for tag in varz.tags or ()),
+        unique_tag=str((varz.jetstream.config or {}).get("unique_tag") or "") if varz.jetstream else "",
     )
 
 

@@ -103,4 +103,13 @@ def _tiers(limits: JetStreamLimits) -> Iterator[Tier]:
     for name, tier in limits.tiers or (("R0", limits),):
         number = name.removeprefix("R")
         if tier.grants_jetstream and number.isdecimal() and len(number) == 1:
-            yield Tier(int(number), tier.mem_storage, tier.disk_storage, tier.streams, tier.consumer)
+            yield Tier(
+                int(number),
+                tier.mem_storage,
+                tier.disk_storage,
+                tier.streams,
+                tier.consumer,
+                tier.mem_max_stream_bytes,
+                tier.disk_max_stream_bytes,
+                tier.max_bytes_required,
+            )
