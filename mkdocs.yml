@@ -56,6 +56,7 @@ nav:
       - A million accounts: development/a-million-accounts.md
       - Remedies: development/remedies.md
       - Repairs: development/healing.md
+      - Untidy data: development/untidy-data.md
       - Containers: development/places.md
       - Fuzzing: development/fuzzing.md
       - Mutation: development/mutation.md

@@ -1,0 +1,84 @@
+"""The doctor's command line on a site, run to its end or stopped by a signal."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+
+from tests.integration.program import PROGRAM, assert_clean
+from tests.untidy.site import Site
+
+NODES = ("node1", "node2", "node3")
+_WITHIN = 900
+
+
+@dataclass(frozen=True)
+class Done:
+    """A command that has ended, with its standard output and error in one text."""
+
+    status: int
+    output: str
+
+
+def fix(site: Site, *words: str) -> list[str]:
+    """Return the command line of ``fix``, or of its subcommand in ``words``."""
+    nodes = [word for node in site.lab.nodes for word in ("--node", str(node.directory))]
+    return [str(PROGRAM), "fix", *words, *nodes, *_access(site)]
+
+
+def join(site: Site, *options: str, nodes: Sequence[str] = NODES, service: str = "") -> list[str]:
+    """Return the command line of ``join``. ``service`` is put before the command that starts and stops a node."""
+    service = f"{service} {PROGRAM} lab {{action}} {{directory}} --dir {site.root}".strip()
+    places = [str(site.root / each) for each in nodes]
+    return [str(PROGRAM), "join", *places, "--service", service, *_access(site), *options]
+
+
+def _access(site: Site) -> list[str]:
+    return [
+        "--creds",
+        str(site.lab.system_credentials),
+        "--temporary-keys",
+        "--journal",
+        str(site.root / "journal"),
+        "--yes",
+    ]
+
+
+async def run(
+    command: Sequence[str],
+    *,
+    stop_when: Callable[[], Awaitable[object]] | None = None,
+    stop_with: signal.Signals = signal.SIGKILL,
+) -> Done:
+    """Run a command, and send it a signal when ``stop_when`` returns. Prints the output, for a test that fails."""
+    environment = {**os.environ, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"}
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=environment
+    )
+
+    async def stop() -> None:
+        if stop_when is not None:
+            await stop_when()
+            process.send_signal(stop_with)
+
+    stopping, began, lines = asyncio.create_task(stop()), time.monotonic(), []
+    print("$", *command[1:])  # noqa: T201
+    try:
+        assert process.stdout is not None
+        async with asyncio.timeout(_WITHIN):
+            async for line in process.stdout:
+                lines.append(line.decode())
+                print(f"{time.monotonic() - began:5.1f} {lines[-1]}", end="")  # noqa: T201
+            await process.wait()
+    finally:
+        stopping.cancel()
+        if process.returncode is None:
+            process.kill()
+    done = Done(await process.wait(), "".join(lines))
+    assert_clean(done.output)
+    return done

@@ -1,0 +1,177 @@
+"""A lab that holds the data set, and the record of what its clients put there."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from nats.aio.client import Client
+
+from symphony_doctor.lab import buckets, layout
+from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.lab.errors import LabError
+from symphony_doctor.lab.processes import Process
+from symphony_doctor.lab.state import NodeState
+from tests.untidy import clients, data, reading
+from tests.untidy.data import Name, Stream
+from tests.untidy.record import ConsumerRecord, StreamRecord
+
+_FILLING = 30
+_ACKNOWLEDGED, _PENDING = 4, 2
+_WITHIN = 90.0
+
+
+@dataclass
+class Site:
+    """The lab's directory, the streams of the data set that its server supports, and a record of every stream."""
+
+    root: Path
+    streams: tuple[Stream, ...] = ()
+    records: dict[Name, StreamRecord] = field(default_factory=dict)
+
+    @property
+    def lab(self) -> Lab:
+        """The lab as it is now: the doctor starts and stops nodes from other processes."""
+        return Lab.open(self.root)
+
+    @property
+    def accounts(self) -> list[str]:
+        return sorted({account for account, _ in self.records})
+
+    def origins(self, name: Name) -> list[Name]:
+        """Return the streams that a stream mirrors or sources."""
+        config = self.records[name].config
+        origins = [config["mirror"]] if "mirror" in config else config.get("sources", [])
+        return [("symphony" if "external" in each else name[0], each["name"]) for each in origins]
+
+
+@asynccontextmanager
+async def running(
+    root: Path, *, nodes: int, server: Path | None = None, encrypted: bool = False
+) -> AsyncIterator[Site]:
+    """Start a lab, fill it with the data set in single replicas, and stop all of its nodes at the end."""
+
+    class Configured(Lab):
+        def start_server(self, node: NodeState) -> Process:
+            _configure(self.root / node.address.name, encrypted=encrypted)
+            return super().start_server(node)
+
+    lab = await Configured.create(root, nodes=nodes, user_accounts=1, server=server, detached=True)
+    site = Site(lab.root)
+    try:
+        await data.add_accounts(lab)
+        await _fill(site)
+        yield site
+    finally:
+        await site.lab.stop()
+
+
+def _configure(directory: Path, *, encrypted: bool) -> None:
+    path = directory / layout.NATS_CONFIG
+    tags = [data.EVERYWHERE, data.FIRST_NODE_ONLY] if directory.name == "node1" else [data.EVERYWHERE]
+    key = '  key: "a key for the untidy data"\n' if encrypted else ""
+    text = path.read_text().replace("jetstream {\n", f"server_tags: [{', '.join(tags)}]\n\njetstream {{\n{key}")
+    layout.write_private(path, text)
+
+
+async def _fill(site: Site) -> None:
+    lab = site.lab
+    keys = {each.name: each.key for each in (lab.keys.identity.symphony, *lab.keys.users)}
+    async with lab.system_client() as system:
+        has_ttls = system.connected_server_version.minor > 10
+    site.streams = tuple(each for each in data.STREAMS if has_ttls or "allow_msg_ttl" not in each.settings)
+    site.records = {(each.account, each.name): StreamRecord() for each in site.streams}
+    async with connected(site) as connections:
+
+        async def for_each(step: Callable[[Client, Stream, StreamRecord], Awaitable[None]]) -> None:
+            await asyncio.gather(
+                *(step(connections[each.account], each, site.records[each.account, each.name]) for each in site.streams)
+            )
+
+        # origins first: a mirror without its origin waits long for its next attempt
+        for stream in site.streams:
+            config = stream.config(keys[stream.account])
+            await buckets.request(connections[stream.account], f"STREAM.CREATE.{stream.name}", config, within=_WITHIN)
+        await for_each(_create_consumers)
+        await for_each(_publish)
+        await for_each(_await_origins)
+        await buckets.request(connections["alice"], "STREAM.PURGE.RECENT", {"keep": 5}, within=_WITHIN, attempt=10)
+        await _record(site, connections)
+        await for_each(_acknowledge)
+
+
+@asynccontextmanager
+async def connected(site: Site) -> AsyncIterator[dict[str, Client]]:
+    """Connect as a user of every account."""
+    async with AsyncExitStack() as stack:
+        yield {each: await stack.enter_async_context(site.lab.client(each)) for each in site.accounts}
+
+
+async def _create_consumers(client: Client, stream: Stream, record: StreamRecord) -> None:
+    for name, more in stream.consumers.items():
+        config = {"durable_name": name, "ack_policy": "explicit", "ack_wait": 4 * data.SECOND, **more}
+        body = {"stream_name": stream.name, "config": config}
+        await buckets.request(client, f"CONSUMER.DURABLE.CREATE.{stream.name}.{name}", body, within=_WITHIN)
+        record.consumers[name] = ConsumerRecord()
+
+
+async def _publish(client: Client, stream: Stream, record: StreamRecord) -> None:
+    async def rest() -> list[str]:
+        while stream.is_written and record.published < _FILLING:
+            await clients.write_and_delete(client, stream, record, size=stream.size)
+        return []
+
+    await _require(rest, stream)
+
+
+async def _await_origins(client: Client, stream: Stream, _: StreamRecord) -> None:
+    async def behind() -> list[str]:
+        answer = await reading.info(client, stream.name)
+        origins = [answer["mirror"]] if "mirror" in answer else answer.get("sources", [])
+        counts = [
+            (await reading.info(client, each["name"]))["state"]["messages"]
+            for each in origins
+            if "external" not in each
+        ]
+        # a stream of another account cannot be asked
+        expected = sum(counts) + _FILLING * (len(origins) - len(counts))
+        return [] if answer["state"]["messages"] >= expected else [f"{stream.name} is behind its origin"]
+
+    await _require(behind, stream)
+
+
+async def _acknowledge(client: Client, stream: Stream, record: StreamRecord) -> None:
+    """Leave each consumer behind, with pending messages between acknowledged ones."""
+
+    async def rest() -> list[str]:
+        for name, consumer in record.consumers.items():
+            if len(consumer.acknowledged) < 2 * _ACKNOWLEDGED:
+                await clients.consume(client, stream.name, name, consumer, batch=_ACKNOWLEDGED)
+            if not consumer.held:
+                await clients.consume(client, stream.name, name, consumer, batch=_PENDING, hold=True)
+        return [name for name, each in record.consumers.items() if len(each.acknowledged) < 2 * _ACKNOWLEDGED]
+
+    await _require(rest, stream)
+
+
+async def _record(site: Site, connections: dict[str, Client]) -> None:
+    """Record configurations and messages of all streams, those of the lab included."""
+    for name, held in (await reading.replicas(site.lab)).items():
+        detail = next(iter(held.values()))
+        record = site.records.setdefault(name, StreamRecord())
+        record.config = detail["config"]
+        sent = {each.identity: each for each in record.messages}
+        record.messages = [
+            sent.get(each.identity, each) for each in await reading.messages(connections[name[0]], name[1])
+        ]
+        for each in detail.get("consumer_detail") or ():
+            if each["name"] in record.consumers:
+                record.consumers[each["name"]].config = each["config"]
+
+
+async def _require(look: Callable[[], Awaitable[list[str]]], stream: Stream) -> None:
+    if complaints := await reading.eventually(look, _WITHIN, stream.name):
+        raise LabError(f"cannot fill {stream.name}: {complaints}")
