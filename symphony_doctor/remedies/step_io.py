@@ -26,6 +26,7 @@ from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUnce
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.report import Report
 from symphony_doctor.remedies import files
+from symphony_doctor.remedies.connection import Connection
 from symphony_doctor.remedies.join_configuration import plan_nodes, read_nodes
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.sources.deadline import Deadline, describe_connection_error, format_address
@@ -34,10 +35,6 @@ from symphony_doctor.sources.port_forward import forward_ports
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.host import split_location
 
-WINDOW = 3.0
-"""Seconds in which every server must have answered a question to all."""
-
-_POLL = 0.25
 ELECTION = 20.0
 """Seconds after a start in which some checks cannot tell a fault from an election."""
 
@@ -57,7 +54,7 @@ class Endpoint(Struct, frozen=True):
     """the pod whose port is forwarded for the connection"""
 
 
-class StepIO:
+class StepIO(Connection):
     """The hands of one step (see ``model.action.Hands``).
 
     ``record`` writes to the journal what is replaced; ``copy`` keeps a file beside the journal;
@@ -80,14 +77,13 @@ class StepIO:
         diagnose: Callable[[], Awaitable[Report]] | None = None,
         join: Callable[[Sequence[NodeShell]], Awaitable[str]] | None = None,
     ) -> None:
-        self._client = client
+        super().__init__(client, seconds)
         self._record = record
         self._copy = copy
         own = (Path(each) for each in resolvers if not split_location(each)[0])
         self._folders = tuple(Path(os.path.realpath(folder)) for folder in (*folders, *own))
         self._resolvers = resolvers
         self._mark = mark
-        self._seconds = seconds
         self._begun = False
         self._remote = tuple(remote)
         self._shells = shells or {}
@@ -145,43 +141,6 @@ class StepIO:
                 raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {left}")
             await asyncio.sleep(1)
 
-    async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
-        """Ask, and return the JSON object that is answered."""
-        payload = b"" if body is None else json.dumps(body).encode()
-        client = self._connected()
-        try:
-            reply = await client.request(subject, payload, timeout=self._seconds)
-            answer = json.loads(reply.data)
-        except nats.errors.NoRespondersError:
-            raise RepairFailed(f"no server responds to {subject} for this user") from None
-        except (TimeoutError, nats.errors.Error, OSError, asyncio.CancelledError) as error:
-            if isinstance(error, asyncio.CancelledError) and _asked_to_stop():
-                raise
-            raise RepairUncertain(f"no response to {subject} within {self._seconds:g} s") from None
-        except (ValueError, RecursionError):
-            raise RepairUncertain(f"the response to {subject} is not JSON") from None
-        if not isinstance(answer, dict):
-            raise RepairUncertain(f"the response to {subject} is not a JSON object")
-        return answer
-
-    async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
-        """Ask every server."""
-        client = self._connected()
-        answers: list[bytes] = []
-        try:
-            inbox = client.new_inbox()
-            subscription = await client.subscribe(inbox)
-            await client.publish(subject, body, reply=inbox)
-            async with asyncio.timeout(min(WINDOW, self._seconds)):
-                while len(answers) < expect:
-                    message = await subscription.next_msg(timeout=self._seconds)
-                    if message.headers and message.headers.get("Status") == "503":
-                        raise RepairFailed(f"no server responds to {subject} for this user")
-                    answers.append(message.data)
-        except (TimeoutError, nats.errors.Error, OSError):
-            pass  # who has not answered shows in the number of answers
-        return tuple(answers)
-
     async def change(self, subject: str, body: object) -> dict[str, Any]:
         """Send a change."""
         self._must_have_begun()
@@ -191,17 +150,6 @@ class StepIO:
         """Send a change to every server."""
         self._must_have_begun()
         return await self.ask_all(subject, body, expect)
-
-    async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Wait for a condition; a question that is not answered is asked again."""
-        end = time.monotonic() + seconds
-        while True:
-            with contextlib.suppress(RepairUncertain):
-                if await condition():
-                    return True
-            if time.monotonic() >= end:
-                return False
-            await asyncio.sleep(_POLL)
 
     async def read(self, path: str) -> bytes | None:
         """Read a file of a node, on this machine or another host."""
@@ -276,16 +224,6 @@ class StepIO:
     def _must_have_begun(self) -> None:
         if not self._begun:
             raise RepairRefused("the action did not write the change to the journal, which is a bug")
-
-    def _connected(self) -> Client:
-        if self._client is None:
-            raise RepairRefused("the step did not request access to a server, which is a bug")
-        return self._client
-
-
-def _asked_to_stop() -> bool:
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
 
 
 @contextlib.asynccontextmanager

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from symphony_doctor.model.action import ActionIO, RepairFailed
+from symphony_doctor.model.action import ActionIO
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaView
+from symphony_doctor.remedies.connection import raise_if_refused
 from symphony_doctor.sources.remote.host import split_location
 
 SETTLE = 30.0
@@ -59,11 +60,3 @@ async def answer_of(action_io: ActionIO, subject: str, body: object) -> dict[str
     answer = await action_io.change(subject, body)
     raise_if_refused(answer)
     return answer
-
-
-def raise_if_refused(answer: Mapping[str, Any]) -> None:
-    """Raise what a server answered where it refused."""
-    error = answer.get("error")
-    if isinstance(error, Mapping):
-        code = error.get("err_code") or error.get("code")
-        raise RepairFailed(f"the server refused the change: {error.get('description', 'unknown reason')} ({code})")

@@ -20,10 +20,10 @@ from symphony_doctor.remedies.actions._words import (
     account_words,
     answer_of,
     missing_parameters,
-    raise_if_refused,
     running_nodes,
 )
-from symphony_doctor.remedies.adoption import count_members
+from symphony_doctor.remedies.connection import raise_if_refused
+from symphony_doctor.remedies.scaling import count_members
 
 _MOST_REPLICAS = 5
 

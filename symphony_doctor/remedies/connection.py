@@ -1,0 +1,121 @@
+"""Requests on one connection, with the errors of a repair."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, Protocol
+
+import nats.errors
+from nats.aio.client import Client
+
+from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+
+WINDOW: Final = 3.0
+"""Seconds in which every server must have answered a question to all."""
+
+_POLL: Final = 0.25
+
+
+class Requester(Protocol):
+    """A user of one account. ``Connection`` and ``ActionIO`` both are one."""
+
+    async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
+        """Return the response; raise ``RepairFailed`` or ``RepairUncertain`` where there is none."""
+
+    async def change(self, subject: str, body: object) -> dict[str, Any]:
+        """Send a request that changes something."""
+
+    async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
+        """Retry until the condition holds or the time is over; tell which."""
+
+
+def error_code(answer: Mapping[str, Any]) -> int:
+    """Return the JetStream error code of a response, 0 for success."""
+    error = answer.get("error")
+    return int(error.get("err_code") or error.get("code") or -1) if isinstance(error, Mapping) else 0
+
+
+def raise_if_refused(answer: Mapping[str, Any]) -> None:
+    """Raise ``RepairFailed`` with the server's reason if the response is an error."""
+    if code := error_code(answer):
+        reason = answer["error"].get("description", "unknown reason")
+        raise RepairFailed(f"the server refused the change: {reason} ({code})")
+
+
+class Connection:
+    """A client with timeouts: ``seconds`` for one response, and at most ``window`` for those of all servers."""
+
+    def __init__(self, client: Client | None, seconds: float = 5.0, window: float = WINDOW) -> None:
+        self._client = client
+        self._seconds = seconds
+        self._window = window
+
+    async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
+        """Ask, and return the JSON object that is answered."""
+        payload = b"" if body is None else json.dumps(body).encode()
+        client = self._connected()
+        try:
+            reply = await client.request(subject, payload, timeout=self._seconds)
+            answer = json.loads(reply.data)
+        except nats.errors.NoRespondersError:
+            raise RepairFailed(f"no server responds to {subject} for this user") from None
+        except (TimeoutError, nats.errors.Error, OSError, asyncio.CancelledError) as error:
+            if isinstance(error, asyncio.CancelledError) and _asked_to_stop():
+                raise
+            raise RepairUncertain(f"no response to {subject} within {self._seconds:g} s") from None
+        except (ValueError, RecursionError):
+            raise RepairUncertain(f"the response to {subject} is not JSON") from None
+        if not isinstance(answer, dict):
+            raise RepairUncertain(f"the response to {subject} is not a JSON object")
+        return answer
+
+    async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
+        """Ask every server."""
+        client = self._connected()
+        answers: list[bytes] = []
+        subscription = None
+        try:
+            inbox = client.new_inbox()
+            subscription = await client.subscribe(inbox)
+            await client.publish(subject, body, reply=inbox)
+            async with asyncio.timeout(min(self._window, self._seconds)):
+                while len(answers) < expect:
+                    message = await subscription.next_msg(timeout=self._seconds)
+                    if message.headers and message.headers.get("Status") == "503":
+                        raise RepairFailed(f"no server responds to {subject} for this user")
+                    answers.append(message.data)
+        except (TimeoutError, nats.errors.Error, OSError):
+            pass  # who has not answered shows in the number of answers
+        if subscription is not None:
+            with contextlib.suppress(nats.errors.Error, OSError):
+                await subscription.unsubscribe()
+        return tuple(answers)
+
+    async def change(self, subject: str, body: object) -> dict[str, Any]:
+        """Send a change."""
+        return await self.ask(subject, body)
+
+    async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
+        """Wait for a condition; a question that is not answered is asked again."""
+        end = time.monotonic() + seconds
+        while True:
+            with contextlib.suppress(RepairUncertain):
+                if await condition():
+                    return True
+            if time.monotonic() >= end:
+                return False
+            await asyncio.sleep(_POLL)
+
+    def _connected(self) -> Client:
+        if self._client is None:
+            raise RepairRefused("the step did not request access to a server, which is a bug")
+        return self._client
+
+
+def _asked_to_stop() -> bool:
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0

@@ -1,0 +1,315 @@
+"""The one way to change the number of replicas of a stream, safe under load and safe to interrupt.
+
+    await scale(Connection(client), "ORDERS", 3)
+
+``client`` is a user of the stream's account that may publish to ``subjects("ORDERS")``. The call returns when all
+replicas are current. Call it again after an interruption, and it goes on; with nothing to do it sends one request.
+Streams can be scaled concurrently, ``AT_ONCE`` at a time. Compare them with the ledger afterwards.
+
+Two kinds of streams need more than one STREAM.UPDATE. They carry a mark in their metadata until all is done:
+
+- nats-server 2.15 gives an interest stream its replicas before its consumers, and these drop what arrives in between.
+  The stream has limits retention for that time.
+- A mirror or a stream with sources can stop following its origin. A change of its leader starts it again.
+
+STREAM.UPDATE resets what it is not given, so the whole configuration is read before each change.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.remedies.connection import Requester, error_code, raise_if_refused
+from symphony_doctor.safety.ledger import followed, settings_changed, upstreams
+from symphony_doctor.safety.scaling import Mark, is_staged, mark_of, needs_hold, obstacle, with_mark, without_mark
+
+AT_ONCE: Final = 64
+"""Streams that are scaled at the same time: most of the time goes by in elections. 128 are only a tenth faster."""
+
+SETTLE: Final = 60.0
+"""Seconds in which an empty stream must have its replicas."""
+
+_BYTES_PER_SECOND: Final = 2_000_000
+_MESSAGES_PER_SECOND: Final = 2_000
+"""The slowest catch-up that is waited for."""
+
+_ELECTION: Final = 30.0
+_SILENT: Final = 4.0
+"""Seconds without a message or a heartbeat, which comes every second, after which a stream does not follow."""
+
+_RESUME: Final = 12.0
+"""Seconds in which a new leader follows its origins."""
+
+_STEP_DOWNS: Final = 3
+_NOT_READY: Final = frozenset({10004, 10008, 10009, 10118})
+"""Errors of the JetStream API during an election (errors.json)."""
+
+_NO_PEERS: Final = frozenset({10005, 10023, 10039})
+"""Errors that also occur while the servers of a new cluster find each other."""
+
+Info = dict[str, Any]
+
+
+def subjects(stream: str) -> tuple[str, ...]:
+    """Return the subjects that the scaling of a stream publishes to."""
+    verbs = ("STREAM.INFO", "STREAM.UPDATE", "STREAM.LEADER.STEPDOWN", "CONSUMER.LIST")
+    return tuple(f"$JS.API.{verb}.{stream}" for verb in verbs)
+
+
+async def scale(
+    account: Requester,
+    stream: str,
+    replicas: int,
+    *,
+    patience: float = 0.0,
+    only_on: str = "",
+    info: Info | None = None,
+) -> None:
+    """Give a stream so many replicas, also those that are configured and on no server.
+
+    ``patience``: seconds for which "no suitable peers" is retried, as in a cluster that has just started.
+    ``only_on``: the leader, whose copy replaces all others. The caller must know that it has all their messages; the
+    same holds for fewer replicas. ``info`` is a fresh result of ``read_info``.
+
+    Raises ``RepairRefused`` before any change where there is no safe way, else ``RepairFailed`` or ``RepairUncertain``.
+    """
+    info = info or await read_info(account, stream)
+    left = mark_of(info["config"])
+    if left is not None or is_moving(info):
+        # what an earlier call has begun: the members are not final yet
+        with suppress(RepairFailed):
+            info = await _settle(account, info, info["config"]["num_replicas"], SETTLE if left else _ELECTION)
+    config, members = without_mark(info["config"]), count_members(info)
+    if only_on and _leader(info) != only_on:
+        raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
+    # servers place replicas only if the number grows
+    lowest = 1 if only_on else members if members < min(replicas, config["num_replicas"]) else None
+    if left is None and lowest is None and config["num_replicas"] == replicas:
+        await _settle(account, info, replicas)
+        return
+    grows = replicas > (lowest or members)
+    if left is None and grows and (reason := obstacle(config, info["state"], _version(info))):
+        raise RepairRefused(f"stream {stream} cannot be scaled safely: {reason}")
+    if (lowest or replicas) < members and not is_staged(_version(info)):
+        await _check_single_consumers(account, info)
+    mark = Mark(
+        replicas,
+        is_held=(left is not None and left.is_held) or (grows and needs_hold(config, _version(info))),
+        upstreams=left.upstreams if left else len(followed(info)),
+    )
+    has_origins = bool(config.get("mirror") or config.get("sources"))
+    is_marked = left is not None or lowest is not None or mark.is_held or has_origins
+    for number in (replicas,) if lowest is None else (lowest, replicas):
+        wanted = {**without_mark(info["config"]), "num_replicas": number}
+        try:
+            await _update(account, with_mark(wanted, mark) if is_marked else wanted, patience)
+        except RepairFailed:
+            await _release(account, stream)
+            raise
+        info = await _settle(account, info, number, is_fresh=False)
+    if has_origins:
+        await _follow(account, stream, mark.upstreams)
+    if is_marked:
+        await _release(account, stream)
+
+
+async def finish(account: Requester, stream: str) -> bool:
+    """Complete an interrupted scaling; tell whether there was one."""
+    info = await read_info(account, stream)
+    mark = mark_of(info["config"])
+    if mark is not None:
+        await scale(account, stream, mark.replicas, info=info)
+    return mark is not None
+
+
+async def read_info(account: Requester, stream: str, seconds: float = _ELECTION) -> Info:
+    """Return STREAM.INFO from the stream's leader, and wait for one. Raises ``RepairFailed``."""
+    answer: Info = {}
+
+    async def has_answered() -> bool:
+        nonlocal answer
+        answer = await account.ask(f"$JS.API.STREAM.INFO.{stream}")
+        code = error_code(answer)
+        return code not in _NOT_READY if code else "cluster" not in answer or bool(_leader(answer))
+
+    if not await account.until(has_answered, seconds):
+        raise RepairFailed(f"stream {stream} has no leader after {seconds:g} s")
+    raise_if_refused(answer)
+    if not isinstance(answer.get("config"), dict) or answer["config"].get("name") != stream:
+        raise RepairFailed(f"the server did not return the configuration of stream {stream}")
+    return answer
+
+
+async def list_all(account: Requester, subject: str, key: str) -> list[Info]:
+    """Return all pages of STREAM.LIST or CONSUMER.LIST. Raises ``RepairFailed`` while a leader does not respond."""
+    found: list[Info] = []
+    reason = "no response"
+
+    async def is_complete() -> bool:
+        nonlocal reason
+        found.clear()
+        while True:
+            page = await account.ask(subject, {"offset": len(found)})
+            if error_code(page) not in _NOT_READY:
+                raise_if_refused(page)
+            absent = [*(page.get("missing") or ()), *(page.get("offline") or ())]
+            if absent or error_code(page):
+                reason = f"no response for {', '.join(dict.fromkeys(absent))}" if absent else "JetStream is not ready"
+                return False
+            found.extend(page.get(key) or ())
+            if not page.get(key) or len(found) >= page.get("total", 0):
+                return True
+
+    if not await account.until(is_complete, _ELECTION):
+        raise RepairFailed(f"cannot list the {key}: {reason}")
+    return found
+
+
+async def lead(account: Requester, server: str, stream: str, consumer: str = "") -> bool:
+    """Make a server the leader of a stream or of one of its consumers; tell whether it is."""
+    kind, name = ("CONSUMER", f"{stream}.{consumer}") if consumer else ("STREAM", stream)
+    subject = f"$JS.API.{kind}.LEADER.STEPDOWN.{name}"
+
+    async def leads() -> bool:
+        leader = _leader(await account.ask(f"$JS.API.{kind}.INFO.{name}"))
+        if (
+            leader
+            and leader != server
+            and error_code(await account.change(subject, {"placement": {"preferred": server}}))
+        ):
+            await account.change(subject, None)  # nats-server 2.10 chooses one by itself
+        return leader == server
+
+    return await account.until(leads, _ELECTION)
+
+
+async def step_down(account: Requester, stream: str) -> None:
+    """Ask the leader of a stream to hand over. The caller watches whether that helps."""
+    with suppress(RepairUncertain):
+        await account.change(f"$JS.API.STREAM.LEADER.STEPDOWN.{stream}", None)
+
+
+def count_members(info: Mapping[str, Any]) -> int:
+    """Return how many servers store a stream, by the response to STREAM.INFO."""
+    return 1 + len((info.get("cluster") or {}).get("replicas") or ())
+
+
+def is_moving(info: Mapping[str, Any]) -> bool:
+    """Tell whether a server from 2.15 on still changes the peers of a stream or of its consumers."""
+    return bool((info.get("cluster") or {}).get("desired"))
+
+
+def is_settled(info: Mapping[str, Any], replicas: int) -> bool:
+    """Tell whether the leader reports so many replicas, all of them current."""
+    others = (info.get("cluster") or {}).get("replicas") or ()
+    are_current = all(each.get("current") and not each.get("offline") for each in others)
+    is_led = "config" in info and bool(_leader(info) or "cluster" not in info)
+    return is_led and count_members(info) == replicas and are_current and not is_moving(info)
+
+
+def _leader(info: Mapping[str, Any]) -> str:
+    return str((info.get("cluster") or {}).get("leader") or "")
+
+
+def _version(info: Info) -> str:
+    return str((info["config"].get("metadata") or {}).get("_nats.ver", ""))
+
+
+async def _check_single_consumers(account: Requester, info: Info) -> None:
+    """Refuse to remove the only copy of a consumer: before 2.15 it moves without its unacknowledged messages."""
+    stream = info["config"]["name"]
+    for each in await list_all(account, f"$JS.API.CONSUMER.LIST.{stream}", "consumers"):
+        is_away = count_members(each) == 1 and _leader(each) != _leader(info)
+        if is_away and each["config"].get("durable_name") and each.get("num_ack_pending"):
+            raise RepairRefused(
+                f"only {_leader(each)} knows which messages consumer {each['name']} has not acknowledged. Make it the "
+                f"leader of stream {stream} first"
+            )
+
+
+async def _update(account: Requester, config: Info, patience: float) -> None:
+    """Send a configuration until a server accepts or refuses it: the same one twice does no harm."""
+    stream, patient_until = config["name"], time.monotonic() + patience
+    answer: Info = {}
+
+    async def is_decided() -> bool:
+        nonlocal answer
+        try:
+            answer = await account.change(f"$JS.API.STREAM.UPDATE.{stream}", config)
+        except RepairUncertain:
+            # the response gets lost if the leader changes
+            answer = await account.ask(f"$JS.API.STREAM.INFO.{stream}")
+            return "config" in answer and not settings_changed(config, answer["config"])
+        code = error_code(answer)
+        return code not in _NOT_READY and not (code in _NO_PEERS and time.monotonic() < patient_until)
+
+    if not await account.until(is_decided, _ELECTION + patience):
+        raise RepairUncertain(f"no server confirmed the update of stream {stream}")
+    raise_if_refused(answer)
+
+
+async def _settle(
+    account: Requester, info: Info, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True
+) -> Info:
+    """Wait until a stream has so many current replicas, by default for as long as its size can take."""
+    if is_fresh and is_settled(info, replicas):
+        return info
+    stream, state = info["config"]["name"], info["state"]
+    seconds = seconds or SETTLE + state["bytes"] / _BYTES_PER_SECOND + state["messages"] / _MESSAGES_PER_SECOND
+
+    async def has_settled() -> bool:
+        nonlocal info
+        info = await account.ask(f"$JS.API.STREAM.INFO.{stream}")
+        if error_code(info) not in _NOT_READY:
+            raise_if_refused(info)
+        return is_settled(info, replicas) and info["config"]["num_replicas"] == replicas
+
+    if not await account.until(has_settled, seconds):
+        status = ((info.get("cluster") or {}).get("desired") or {}).get("status") or {}
+        raise RepairFailed(
+            f"not all replicas of stream {stream} are current after {seconds:.0f} s"
+            + (f": {status['description']}" if status.get("description") else "")
+        )
+    return info
+
+
+async def _follow(account: Requester, stream: str, expected: int) -> None:
+    """Change the leader until the stream hears from its origins, at least from the ``expected`` number."""
+    heard = 0
+
+    def hears_all(since: float) -> Callable[[], Awaitable[bool]]:
+        async def condition() -> bool:
+            nonlocal heard
+            waited = time.monotonic() - since
+            info = await account.ask(f"$JS.API.STREAM.INFO.{stream}")
+            if "config" not in info:
+                return False
+            heard = sum(0 <= seconds <= min(waited, _SILENT) for seconds in upstreams(info).values())
+            return heard >= (len(info["config"].get("sources") or ()) or 1)
+
+        return condition
+
+    for attempt in range(_STEP_DOWNS + 1):
+        if attempt:
+            await step_down(account, stream)
+        if await account.until(hears_all(time.monotonic()), _RESUME if attempt else _SILENT):
+            return
+        # an origin that was unreachable before stays so
+        if attempt and heard >= expected:
+            return
+    raise RepairFailed(f"stream {stream} does not follow its origin, also after {_STEP_DOWNS} changes of its leader")
+
+
+async def _release(account: Requester, stream: str) -> None:
+    """Remove the mark and restore the retention. The server applies that only when all consumers have their peers."""
+    info = await read_info(account, stream)
+    mark = mark_of(info["config"])
+    if mark is None:
+        return
+    await _update(account, without_mark(info["config"]), 0.0)
+    if mark.is_held:
+        await _settle(account, info, count_members(info), is_fresh=False)

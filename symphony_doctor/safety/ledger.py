@@ -1,0 +1,373 @@
+"""The ledger: streams and consumers before a change, compared with every replica afterwards.
+
+``remedies.ledger`` sends the requests. A ``Record`` is stored with ``msgspec.to_builtins`` and read with
+``msgspec.convert``.
+
+Clients go on writing, and servers respond at different moments, so the counts of two replicas need not be equal. Two
+numbers of a copy only grow: its last sequence, and how many messages it has removed. A follower is whole if both lie
+between what its leader reported earlier and what it reported later.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
+from enum import StrEnum
+from typing import Any, Final
+
+from msgspec import Struct
+
+from symphony_doctor.safety.scaling import without_mark
+
+_FOLLOWED: Final = 10.0
+"""Seconds of silence after which a server itself takes an origin for stalled (stream.go, sourceHealthCheckInterval)."""
+
+_FOLLOWS: Final = 3.0
+"""Seconds of silence that are accepted after a change: an origin sends a heartbeat every second."""
+
+_NANOSECONDS: Final = 1e9
+_EXPIRING: Final = ("max_age", "allow_msg_ttl", "allow_rollup_hdrs", "allow_msg_schedules", "mirror")
+_LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
+
+
+class Position(Struct, frozen=True):
+    """A place in a stream, by the sequence of the stream and by that of a consumer."""
+
+    stream: int
+    consumer: int
+
+    def is_before(self, other: Position) -> bool:
+        """Tell whether both are lower: only a leader skips what a filter excludes, and a new consumer counts anew."""
+        return self.stream < other.stream and self.consumer < other.consumer
+
+
+class ConsumerCopy(Struct, frozen=True):
+    """A durable consumer as one server reports it. ``members`` are the servers that have it, by the same server."""
+
+    name: str
+    config: dict[str, Any]
+    created: str
+    delivered: Position
+    acknowledged: Position
+    leader: str
+    members: tuple[str, ...]
+
+
+class StreamCopy(Struct, frozen=True):
+    """A stream as one server reports it. ``silent`` are the seconds since it heard from each origin, -1 for never."""
+
+    name: str
+    config: dict[str, Any]
+    created: str
+    messages: int
+    first: int
+    last: int
+    leader: str
+    members: tuple[str, ...]
+    silent: dict[str, float] = {}
+    consumers: tuple[ConsumerCopy, ...] = ()
+
+    @property
+    def removed(self) -> int:
+        """Return how many of its sequences have no message."""
+        return self.last - self.messages
+
+
+class Record(Struct, frozen=True):
+    """Streams of one account before a change. ``full`` are the limits that were reached already."""
+
+    account: str
+    streams: tuple[StreamCopy, ...]
+    full: tuple[str, ...] = ()
+
+
+class Reading(Struct, frozen=True):
+    """Copies by stream and server at about one moment.
+
+    ``has_followers`` is false where only leaders were asked. ``absent`` are the streams that are known not to exist.
+    """
+
+    copies: dict[str, dict[str, StreamCopy]]
+    absent: frozenset[str] = frozenset()
+    has_followers: bool = True
+
+    def leader(self, stream: str) -> StreamCopy | None:
+        """Return the copy of the only server that calls itself the leader."""
+        found = [copy for server, copy in self.copies.get(stream, {}).items() if copy.leader == server]
+        return found[0] if len(found) == 1 else None
+
+
+class Kind(StrEnum):
+    """Kind of a difference."""
+
+    UNKNOWN = "unknown"
+    MISSING = "missing"
+    MESSAGES = "messages"
+    POSITION = "position"
+    CONFIGURATION = "configuration"
+    STALLED = "stalled"
+    FULL = "full"
+
+
+class Difference(Struct, frozen=True):
+    """Something that is not as recorded, or not known to be. ``server`` has the copy that lacks something.
+
+    ``stream`` is empty where it concerns the whole account.
+    """
+
+    kind: Kind
+    stream: str
+    text: str
+    server: str = ""
+    consumer: str = ""
+
+
+def stream_copy(info: Mapping[str, Any], consumers: Iterable[Mapping[str, Any]], server: str = "") -> StreamCopy:
+    """Read STREAM.INFO or a stream of JSZ. ``server`` is the one that responded; it leads where there is no cluster."""
+    state = info["state"]
+    leader, members = _group(info, server)
+    return StreamCopy(
+        name=info["config"]["name"],
+        config=info["config"],
+        created=info.get("created", ""),
+        messages=state["messages"],
+        first=state["first_seq"],
+        last=state["last_seq"],
+        leader=leader,
+        members=members,
+        silent=upstreams(info),
+        consumers=tuple(_consumer_copy(each, server) for each in consumers if _is_durable(each.get("config") or {})),
+    )
+
+
+def _is_durable(config: Mapping[str, Any]) -> bool:
+    """Tell whether a consumer stays without a client. Servers make those of mirrors and sources by themselves."""
+    is_internal = config.get("direct") or config.get("sourcing")
+    return bool(config.get("durable_name")) and not is_internal
+
+
+def _consumer_copy(info: Mapping[str, Any], server: str) -> ConsumerCopy:
+    delivered, acknowledged = (
+        Position(info[key]["stream_seq"], info[key]["consumer_seq"]) for key in ("delivered", "ack_floor")
+    )
+    return ConsumerCopy(
+        info["name"], info["config"], info.get("created", ""), delivered, acknowledged, *_group(info, server)
+    )
+
+
+def _group(info: Mapping[str, Any], server: str) -> tuple[str, tuple[str, ...]]:
+    cluster = info.get("cluster") or {}
+    others = [each["name"] for each in cluster.get("replicas") or ()]
+    leader = cluster.get("leader") or ("" if others else server)
+    return leader, tuple(sorted({leader, *others} - {""}))
+
+
+def upstreams(info: Mapping[str, Any]) -> dict[str, float]:
+    """Return the seconds since a stream heard from each of its origins, -1 for never."""
+    found = {}
+    for each in [info["mirror"]] if info.get("mirror") else info.get("sources") or ():
+        parts = (each["name"], each.get("external"), each.get("filter_subject"), each.get("subject_transforms"))
+        key, active = json.dumps([_plain(part) or None for part in parts], sort_keys=True), each.get("active", -1)
+        found[key] = active / _NANOSECONDS if active >= 0 else -1.0
+    return found
+
+
+def followed(info: Mapping[str, Any]) -> list[str]:
+    """Return the origins that a stream follows."""
+    return [key for key, seconds in upstreams(info).items() if 0 <= seconds <= _FOLLOWED]
+
+
+def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the storage limits that an account has reached, by the response to $JS.API.INFO."""
+    found = []
+    for name, tier in (account_info.get("tiers") or {"": account_info}).items():
+        # the limit of a tier is for one replica (jetstream.go, wouldExceedLimits)
+        replicas = int(name[1:]) if name[1:].isdigit() else 1
+        for kind in ("storage", "memory"):
+            used, limit = tier.get(kind, 0), (tier.get("limits") or {}).get(f"max_{kind}", -1)
+            if 0 <= limit * replicas <= used and used:
+                found.append(f"the {kind} limit of the account" + (f" in tier {name}" if name else ""))
+    return tuple(found)
+
+
+def full_servers(jsz: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
+    """Return the storage limits that servers have reached, by the JSZ of each."""
+    return tuple(
+        f"{option} of {server}"
+        for server, data in sorted(jsz.items())
+        for kind, option in (("storage", "max_file"), ("memory", "max_mem"))
+        if 0 < (data.get("config") or {}).get(f"max_{kind}", 0) <= data.get(kind, 0)
+    )
+
+
+def newly_full(record: Record, full: Iterable[str]) -> list[Difference]:
+    """Return the limits that were not reached before."""
+    return [
+        Difference(Kind.FULL, "", f"{each} is reached, so clients cannot write")
+        for each in full
+        if each not in record.full
+    ]
+
+
+def settings_changed(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+    """Return the keys in which two configurations differ, but for defaults and the server's own metadata."""
+    one, other = _plain(before), _plain(after)
+    return sorted(key for key in {*one, *other} if one.get(key) != other.get(key))
+
+
+def _plain(value: Any) -> Any:  # noqa: ANN401 - any JSON
+    if isinstance(value, Mapping):
+        return {key: plain for key, each in value.items() if not key.startswith("_nats.") and (plain := _plain(each))}
+    return [_plain(each) for each in value] if isinstance(value, list) else value
+
+
+def compare(
+    record: Record, earlier: Reading, later: Reading, replicas: Mapping[str, int], *, allows_deletion: bool
+) -> list[Difference]:
+    """Return what differs from the record, or between the replicas.
+
+    ``later`` was begun after ``earlier`` was complete, or is the same. ``replicas`` are the numbers that the plan
+    named, by stream. With ``allows_deletion``, a stream or a consumer that is gone or new was deleted by a client: the
+    change itself cannot do that.
+    """
+    found: list[Difference] = []
+    for before in record.streams:
+        name = before.name
+        first, second = earlier.leader(name), later.leader(name)
+        if name in later.absent:
+            found += [] if allows_deletion else [Difference(Kind.MISSING, name, f"stream {name} is missing")]
+        elif first is None or second is None or first.leader != second.leader:
+            found.append(Difference(Kind.UNKNOWN, name, f"stream {name} has no leader"))
+        else:
+            if not (allows_deletion and _is_new(before, second)):
+                found += _messages(before, second)
+                found += _configuration(before, second, replicas.get(name, before.config["num_replicas"]))
+                found += _origins(before, second)
+                found += _consumers(before, earlier, later, allows_deletion=allows_deletion)
+            if later.has_followers:
+                found += _followers(first, second, earlier.copies[name], later.copies[name])
+    return found
+
+
+def _is_new(before: StreamCopy | ConsumerCopy, now: StreamCopy | ConsumerCopy) -> bool:
+    """Tell whether it was created again. A server and the meta group note slightly different times."""
+    if not (before.created and now.created):
+        return False
+    return (datetime.fromisoformat(now.created) - datetime.fromisoformat(before.created)).total_seconds() > 1
+
+
+def _is_behind(copy: ConsumerCopy, other: ConsumerCopy) -> bool:
+    return copy.acknowledged.is_before(other.acknowledged) or copy.delivered.is_before(other.delivered)
+
+
+def _contents(copy: StreamCopy) -> str:
+    return f"{copy.messages} messages up to sequence {copy.last}"
+
+
+def _may_remove(config: Mapping[str, Any]) -> bool:
+    """Tell whether clients or limits can remove messages."""
+    if config.get("retention", "limits") != "limits" or any(config.get(key) for key in _EXPIRING):
+        return True
+    return any(config.get(key, -1) > 0 for key in _LIMITS) or not (
+        config.get("deny_delete") and config.get("deny_purge")
+    )
+
+
+def _messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+    # a stream that began again can have passed its former last sequence
+    began_again = bool(before.messages and now.messages) and now.first < before.first and not now.config.get("mirror")
+    if now.last < before.last or began_again or (now.removed > before.removed and not _may_remove(before.config)):
+        text = f"stream {now.name} had {_contents(before)}, but has {_contents(now)} on {now.leader}"
+        yield Difference(Kind.MESSAGES, now.name, text, now.leader)
+
+
+def _configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterator[Difference]:
+    if changed := settings_changed({**without_mark(before.config), "num_replicas": replicas}, now.config):
+        yield Difference(
+            Kind.CONFIGURATION, now.name, f"the configuration of stream {now.name} differs in {', '.join(changed)}"
+        )
+    elif len(now.members) != replicas:
+        yield Difference(Kind.UNKNOWN, now.name, f"stream {now.name} is on {len(now.members)} of {replicas} servers")
+
+
+def _origins(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+    for key, seconds in before.silent.items():
+        if 0 <= seconds <= _FOLLOWED and not 0 <= now.silent.get(key, -1) <= _FOLLOWS:
+            yield Difference(Kind.STALLED, now.name, f"stream {now.name} does not follow {json.loads(key)[0]}")
+
+
+def _followers(
+    first: StreamCopy, second: StreamCopy, earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
+) -> Iterator[Difference]:
+    name = second.name
+    for server in second.members:
+        if server not in earlier or server not in later:
+            yield Difference(Kind.UNKNOWN, name, f"{server} does not report its replica of stream {name}", server)
+            continue
+        old, new = earlier[server], later[server]
+        if new.last < first.last or old.removed > second.removed:
+            short = server
+        elif old.last > second.last or new.removed < first.removed:
+            short = second.leader
+        else:
+            continue
+        text = f"stream {name} has {_contents(new)} on {server}, but {_contents(second)} on its leader {second.leader}"
+        yield Difference(Kind.MESSAGES, name, text, short)
+
+
+def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, ConsumerCopy]]:
+    """Return the copies of a stream's consumers, by name and server."""
+    found: dict[str, dict[str, ConsumerCopy]] = {}
+    for server, copy in reading.copies[stream].items():
+        for each in copy.consumers:
+            found.setdefault(each.name, {})[server if reading.has_followers else each.leader] = each
+    return found
+
+
+def _consumers(stream: StreamCopy, earlier: Reading, later: Reading, *, allows_deletion: bool) -> Iterator[Difference]:
+    old, new = _consumer_copies(earlier, stream.name), _consumer_copies(later, stream.name)
+    most = max(each.config["num_replicas"] for each in later.copies[stream.name].values())
+    for before in stream.consumers:
+        copies, title = new.get(before.name, {}), f"consumer {before.name} of stream {stream.name}"
+        leader = next((each for server, each in copies.items() if server and each.leader == server), None)
+        if not copies:
+            if not (allows_deletion or before.config.get("inactive_threshold")):
+                yield Difference(Kind.MISSING, stream.name, f"{title} is missing", consumer=before.name)
+            continue
+        if leader is None:
+            yield Difference(Kind.UNKNOWN, stream.name, f"{title} has no leader", consumer=before.name)
+            continue
+        if allows_deletion and _is_new(before, leader):
+            continue
+        # a consumer has no more replicas than its stream, and as many where acknowledgements remove messages
+        configured = before.config.get("num_replicas", 0)
+        is_bound = configured and (configured > most or without_mark(stream.config).get("retention") != "limits")
+        expected = {**before.config, "num_replicas": leader.config.get("num_replicas")} if is_bound else before.config
+        if changed := settings_changed(expected, leader.config):
+            text = f"the configuration of {title} differs in {', '.join(changed)}"
+            yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=before.name)
+        led = old.get(before.name, {}).get(leader.leader, before)
+        for server in leader.members if later.has_followers else (leader.leader,):
+            copy = copies.get(server)
+            if copy is None:
+                yield Difference(Kind.UNKNOWN, stream.name, f"{server} does not report {title}", server, before.name)
+            elif _is_behind(copy, before) or copy.delivered.is_before(led.delivered):
+                known = before if _is_behind(copy, before) else led
+                text = f"{title} was at {_progress(known)}, but is at {_progress(copy)} on {server}"
+                yield Difference(Kind.POSITION, stream.name, text, server, before.name)
+
+
+def _progress(copy: ConsumerCopy) -> str:
+    return f"{copy.delivered.stream} delivered and {copy.acknowledged.stream} acknowledged"
+
+
+def original_holder(before: StreamCopy, differences: Iterable[Difference]) -> str:
+    """Return the server whose copy may replace all others; empty if a person has to decide.
+
+    That is the one from which all others were made during the change, as long as it lacks nothing. Counts cannot show
+    that of older copies: each may have messages of its own.
+    """
+    own = [each for each in differences if each.stream == before.name]
+    is_doubtful = any(each.server == before.leader or each.kind is Kind.UNKNOWN for each in own)
+    return before.leader if len(before.members) == 1 and not is_doubtful else ""

@@ -1,0 +1,148 @@
+"""Streams get replicas while clients publish, and the ledger compares every replica afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import msgspec
+import nats.errors
+import pytest
+from nats.aio.client import Client
+
+from symphony_doctor.lab import buckets, control
+from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.remedies.connection import Connection
+from symphony_doctor.remedies.ledger import Ledger, Servers, take_record
+from symphony_doctor.remedies.scaling import scale
+from symphony_doctor.safety.ledger import Record
+
+from .servers import MIDDLE, NEWEST, OLDEST, server_of
+
+pytestmark = pytest.mark.cluster
+
+VERSIONS = [NEWEST, *(pytest.param(each, marks=pytest.mark.thorough) for each in (OLDEST, MIDDLE))]
+WRITTEN = ("EVENTS", "JOBS", "ORDERS")
+
+
+async def create(client: Client, name: str, **config: object) -> None:
+    subjects = {} if {"mirror", "sources"} & config.keys() else {"subjects": [f"{name}.>"]}
+    await buckets.request(client, f"STREAM.CREATE.{name}", {"name": name, "num_replicas": 1, **subjects, **config})
+
+
+async def consumer(client: Client, stream: str, name: str, **config: object) -> None:
+    settings = {"durable_name": name, "ack_policy": "explicit", "ack_wait": 3600 * 10**9, **config}
+    await buckets.request(client, f"CONSUMER.CREATE.{stream}.{name}", {"stream_name": stream, "config": settings})
+
+
+async def acknowledge(client: Client, stream: str, name: str, count: int) -> None:
+    inbox = await client.subscribe(client.new_inbox())
+    while count:
+        await client.publish(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{name}", b"1", reply=inbox.subject)
+        message = await inbox.next_msg(timeout=20)
+        # a status instead of a message: the server of this client does not know the new consumer yet
+        if message.reply:
+            await client.request(message.reply, b"+ACK", timeout=20)
+            count -= 1
+
+
+async def fill(client: Client) -> None:
+    """Create a stream of each retention, with 20 messages and a consumer that has acknowledged 5."""
+    for name, retention in zip(WRITTEN, ("interest", "workqueue", "limits"), strict=True):
+        await create(client, name, retention=retention, metadata={"owner": "billing"})
+        await consumer(client, name, "reader")
+        for number in range(20):
+            await buckets.put(client, f"{name}.{number}", b"x")
+        await acknowledge(client, name, "reader", 5)
+
+
+@asynccontextmanager
+async def writing(client: Client) -> AsyncIterator[dict[str, list[int]]]:
+    """Publish until the end of the block, and collect the acknowledged sequences of each stream."""
+    acknowledged: dict[str, list[int]] = {name: [] for name in WRITTEN}
+    stop = asyncio.Event()
+
+    async def write(name: str) -> None:
+        while not stop.is_set():
+            with suppress(nats.errors.Error, KeyError):
+                acknowledged[name].append(json.loads((await client.request(f"{name}.w", b"x", timeout=1)).data)["seq"])
+            await asyncio.sleep(0.02)
+
+    tasks = [asyncio.create_task(write(name)) for name in WRITTEN]
+    try:
+        yield acknowledged
+    finally:
+        stop.set()
+        await asyncio.gather(*tasks)
+
+
+async def states(system: Client, account: str, stream: str) -> list[dict[str, Any]]:
+    """Return the state of a stream on each server that has it."""
+    answers = await Connection(system).ask_all(f"$SYS.REQ.ACCOUNT.{account}.JSZ", b'{"streams": true}', 3)
+    details = [each for raw in answers for each in json.loads(raw).get("data", {}).get("stream_detail") or ()]
+    return [each["state"] for each in details if each["name"] == stream]
+
+
+async def until_whole(system: Client, account: str, stream: str, last: int, removed: int) -> None:
+    """Wait until three servers have all messages up to the ``last``, but for the first few."""
+
+    async def complaint() -> str | None:
+        found = [(each["last_seq"], each["messages"]) for each in await states(system, account, stream)]
+        is_whole = len(found) == 3 and all(end >= last and end - count == removed for end, count in found)
+        return None if is_whole else f"{stream}: {found}, expected {last} without {removed}"
+
+    await control.until(complaint, within=30)
+
+
+async def key_of(client: Client) -> str:
+    return str(json.loads((await client.request("$SYS.REQ.USER.INFO", b"", timeout=10)).data)["data"]["account"])
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_scaling_under_load_keeps_every_message_and_setting(version: str, start: Callable[..., Lab]) -> None:
+    lab = start(server=server_of(version))
+    copies: dict[str, dict[str, Any]] = {f"MIRROR{each}": {"mirror": {"name": "ORDERS"}} for each in range(3)}
+    copies |= {f"SOURCED{each}": {"sources": [{"name": "ORDERS"}]} for each in range(3)}
+    names = [*WRITTEN, *copies, "QUEUED"]
+
+    async def run() -> None:
+        async with lab.client("alice") as client, lab.system_client() as system:
+            account, key = Connection(client), await key_of(client)
+            await fill(client)
+            await consumer(client, "ORDERS", "single", num_replicas=1)
+            await consumer(client, "EVENTS", "single", num_replicas=1)
+            await acknowledge(client, "EVENTS", "single", 5)
+            for name, config in copies.items():
+                await create(client, name, **config)
+            await create(client, "QUEUED", sources=[{"name": "ORDERS"}], retention="workqueue")
+            await consumer(client, "QUEUED", "reader")
+            await acknowledge(client, "QUEUED", "reader", 20)
+            if version != NEWEST:
+                with pytest.raises(RepairRefused, match="would receive messages twice"):
+                    await scale(account, names.pop(), 3)
+            ledger = Ledger(account, Servers(Connection(system), 3), tell=pytest.fail)
+            async with writing(client) as acknowledged:
+                stored = json.dumps(msgspec.to_builtins(await take_record(account, key, names)))
+                record = msgspec.json.decode(stored, type=Record)
+                await asyncio.gather(*(scale(account, name, 3) for name in names))
+                assert await ledger.verify(record, dict.fromkeys(names, 3)) == []
+                assert await Ledger(account).compare(record, dict.fromkeys(names, 3)) == []
+            for name, removed in zip(WRITTEN, (5, 5, 0), strict=True):
+                await until_whole(system, key, name, acknowledged[name][-1], removed)
+            for name in copies:
+                await until_whole(system, key, name, acknowledged["ORDERS"][-1], 0)
+            for before in record.streams:
+                now = await buckets.request(client, f"STREAM.INFO.{before.name}")
+                assert now["config"] == {**before.config, "num_replicas": 3}
+            assert (await buckets.request(client, "CONSUMER.INFO.ORDERS.single"))["config"]["num_replicas"] == 1
+
+            async with writing(client):
+                record = await take_record(account, key, names)
+                await asyncio.gather(*(scale(account, name, 1) for name in names))
+                assert await ledger.verify(record, dict.fromkeys(names, 1)) == []
+
+    asyncio.run(run())
