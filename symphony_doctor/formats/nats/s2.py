@@ -12,6 +12,7 @@ _COMPRESSED, _PLAIN = 0, 1
 _SKIPPABLE: Final = 0x80
 _CHECKSUM: Final = 4
 _LONG_LITERAL: Final = 60
+_MORE: Final = 0x80
 
 
 class S2Error(ValueError):
@@ -30,6 +31,17 @@ def decode(data: bytes, limit: int) -> bytes:
     if len(found) != size:
         raise S2Error(f"{len(found)} bytes uncompressed; expected {size}")
     return found
+
+
+def encode(data: bytes) -> bytes:
+    """Return a block that holds ``data`` as one literal, without compression."""
+    size, head = len(data), bytearray()
+    while size >= _MORE:
+        head.append(size % _MORE | _MORE)
+        size //= _MORE
+    head.append(size)
+    # the longest form of a literal has its length in four bytes
+    return bytes(head) + (b"\xfc" + (len(data) - 1).to_bytes(4, "little") + data if data else b"")
 
 
 def decode_stream(data: bytes, limit: int) -> bytes:

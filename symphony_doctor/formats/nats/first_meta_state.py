@@ -1,0 +1,87 @@
+"""The files of a meta group that has never run, and that assigns all streams and consumers to one server.
+
+A clustered server deletes each stream that its meta group does not know. With these files on all nodes, the meta group
+knows the streams before any server starts, so the order and the moments of the starts do not matter.
+
+The format is that of nats-server 2.10, which later versions must read for upgrades. Sources: raft.go (encodeSnapshot,
+encodePeerState, writeTermVote) and jetstream_cluster.go (metaSnapshot). Snapshots are not encrypted in any store.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+
+from symphony_doctor.formats.nats import highway_hash, s2
+from symphony_doctor.model.raft import peer_id
+
+GROUP: Final = "_meta_"
+_TERM = _INDEX = 1
+
+
+class Asset(Struct, frozen=True):
+    """A stream or a consumer. ``created`` is the server's own text: its nanoseconds identify a stream to its readers."""
+
+    name: str
+    created: str
+    config: Mapping[str, Any]
+
+
+class StreamAssets(Struct, frozen=True):
+    """A stream with its consumers."""
+
+    account: str
+    stream: Asset
+    consumers: tuple[Asset, ...] = ()
+
+
+def first_meta_state(
+    cluster: str, servers: Sequence[str], holder: str, streams: Iterable[StreamAssets]
+) -> dict[str, bytes]:
+    """Return the files of the group's directory by their paths in it. ``holder`` is the server with the streams."""
+    peers = struct.pack("<II", len(servers), len(servers)) + "".join(map(peer_id, servers)).encode() + bytes(2)
+    assignments = [_assignment(each, cluster, peer_id(holder)) for each in streams]
+    data = s2.encode(msgspec.json.encode(assignments)) if assignments else b""
+    snapshot = struct.pack("<QQI", _TERM, _INDEX, len(peers)) + peers + data
+    snapshot += highway_hash.checksum(hashlib.sha256(GROUP.encode()).digest(), snapshot)
+    return {"peers.idx": peers, "tav.idx": struct.pack("<Q", _TERM), f"snapshots/snap.{_TERM}.{_INDEX}": snapshot}
+
+
+def _assignment(assets: StreamAssets, cluster: str, peer: str) -> dict[str, Any]:
+    stream = assets.stream
+    storage = str(stream.config.get("storage", "file"))
+    client = {"acc": assets.account, "cluster": cluster}
+
+    def group(kind: str, *names: str) -> dict[str, Any]:
+        name = f"{kind}-R1{storage[0].upper()}-{_token(assets.account, *names)}"
+        return {"name": name, "peers": [peer], "store": storage, "cluster": cluster, "preferred": peer}
+
+    consumers = [
+        {
+            "client": client,
+            "created": each.created,
+            "name": each.name,
+            "stream": stream.name,
+            "consumer": each.config,
+            "group": group("C", stream.name, each.name),
+        }
+        for each in assets.consumers
+    ]
+    return {
+        "client": client,
+        "created": stream.created,
+        "stream": stream.config,
+        "group": group("S", stream.name),
+        "sync": f"$JSC.SYNC.{_token(assets.account, stream.name)}",
+        "Consumers": consumers,
+    }
+
+
+def _token(*names: str) -> str:
+    """Return eight characters for a name that must be unique in the cluster."""
+    return peer_id("\0".join(names))
