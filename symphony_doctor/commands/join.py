@@ -35,6 +35,9 @@ _FILE = click.Path(path_type=Path)
 @click.option("--undo", is_flag=True, help="Restore the configuration from before the last join of these nodes.")
 @click.option("--yes", is_flag=True, help="Apply the plan without confirmation.")
 @click.option(
+    "--yes-destructive", multiple=True, metavar="NAME", help="Confirm the loss that the plan names for stream NAME."
+)
+@click.option(
     "--creds",
     metavar="FILE",
     type=_FILE,
@@ -81,6 +84,7 @@ def command(
     config_only: bool,
     undo: bool,
     yes: bool,
+    yes_destructive: tuple[str, ...],
     creds: Path | None,
     no_seeds: bool,
     repair_creds: tuple[Path, ...],
@@ -110,7 +114,7 @@ def command(
         ssh://node3/opt/symphony
       symphony-doctor join node1 node2 node3 --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.remedies.join_steps import JoinAccess
+    from symphony_doctor.remedies.join_site import JoinAccess
     from symphony_doctor.remedies.journal import default_directory
     from symphony_doctor.remedies.node_shell import NodeShell
     from symphony_doctor.sources.nats.credentials import by_account, checked_tls, creds_file
@@ -152,8 +156,11 @@ def command(
         mark=f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}",
         replaced=tuple(dict.fromkeys(replaced)),
         mode=mode,
+        confirmed=yes_destructive,
     )
-    return run_interruptible(join(request, known, lambda text: _tell(text, known), lambda text: _agrees(text, yes=yes)))
+    return run_interruptible(
+        join(request, known, lambda text: _tell(text, known), lambda text, name: _agrees(text, name, yes=yes))
+    )
 
 
 def _mode(*, dry_run: bool, config_only: bool, undo: bool) -> Mode:
@@ -173,9 +180,11 @@ def _tell(text: str, known: Secrets) -> None:
     click.echo(printable(known.clean(text)[0].rstrip("\n")))
 
 
-def _agrees(question: str, *, yes: bool) -> bool:
-    from symphony_doctor.console.prompts import confirm
+def _agrees(question: str, name: str, *, yes: bool) -> bool:
+    from symphony_doctor.console.prompts import confirm, confirm_by_name
 
+    if name:
+        return not yes and sys.stdin.isatty() and confirm_by_name(question, name)
     if yes:
         return True
     if not sys.stdin.isatty():

@@ -10,7 +10,7 @@ from typing import Final
 import click
 
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import Plan
 from symphony_doctor.remedies.repair_options import RepairOptions
@@ -53,15 +53,17 @@ def confirm_plan(plan: Plan, repair_options: RepairOptions, notify: Callable[[st
         if each.step.risk is not Risk.DESTRUCTIVE:
             continue
         word = each.step.confirm
-        if word in repair_options.confirmed or (terminal and not repair_options.yes and _typed(each.step.title, word)):
+        if word in repair_options.confirmed or (
+            terminal and not repair_options.yes and confirm_by_name(each.step.title, word)
+        ):
             agreed.add(each.id)
         else:
-            option = (f"--yes-destructive={word}",) if word.startswith("-") else ("--yes-destructive", word)
-            notify(f"{each.id} is destructive. To confirm it, use {shell_line(*option)}")
+            notify(f"{each.id} is destructive. To confirm it, use {confirmation(word)}")
     if plan.steps and not agreed and not terminal:
         notify("not a terminal, so nothing was changed; use --yes to apply the plan")
     return frozenset(agreed)
 
 
-def _typed(title: str, word: str) -> bool:
+def confirm_by_name(title: str, word: str) -> bool:
+    """Ask for the name of what a step destroys."""
     return ask(f"{one_line(title)}. Type {one_line(word)} to confirm:  ") == word

@@ -144,6 +144,11 @@ def shell_line(*arguments: str) -> str:
     return next(iter(paste_lines((Command(arguments),), in_order=True)))
 
 
+def confirmation(name: str) -> str:
+    """Return the option that confirms the loss of something by its name, ready to paste."""
+    return shell_line(*((f"--yes-destructive={name}",) if name.startswith("-") else ("--yes-destructive", name)))
+
+
 def paste_lines(commands: Iterable[Command | str], *, in_order: bool, name_nodes: bool = False) -> tuple[str, ...]:
     """Return the lines that can be pasted into a shell, for all reports.
 

@@ -24,6 +24,9 @@ from symphony_doctor.remedies.files import synchronise, write_all
 from symphony_doctor.sources.files.reading import read_file
 
 FOLDER = "joins"
+VERSION = 2
+"""Records of release 0.2.0 have no version, and count as 1."""
+
 _MOST = 512 * 1024 * 1024
 
 
@@ -35,6 +38,8 @@ class Phase(StrEnum):
     SAVED = "storage copied"
     CONFIGURED = "configuration written, storage copied"
     ALONE = "the primary runs alone"
+    """only in records of release 0.2.0"""
+    PREPARED = "first state of the cluster written"
     ADOPTED = "streams known to the cluster"
     STARTED = "all nodes run"
     REPLICATED = "replicas complete"
@@ -43,15 +48,16 @@ class Phase(StrEnum):
 
 
 REVERSIBLE = frozenset(
-    {Phase.CONFIGURED_ONLY, Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE, Phase.WITHDRAWN}
+    {Phase.CONFIGURED_ONLY, Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE, Phase.PREPARED, Phase.WITHDRAWN}
 )
-"""Phases in which the primary alone has streams, each with one replica: it can run by itself at once."""
+"""Phases in which the join has given no stream to another node."""
 
 
 class Kept(Struct, frozen=True):
     """A file or directory of a node that was replaced, and where it is kept; ``node`` counts from 0, the primary.
 
-    What did not exist before has ``is_new``, and the directory of a stream that is restored has ``is_sealed``.
+    What did not exist before has ``is_new``. Only records of release 0.2.0 have ``is_sealed``, for the directory of a
+    stream that was to be restored from a backup.
     """
 
     node: int
@@ -76,13 +82,22 @@ class JoinRecord(Struct):
     """members that are down, and that are removed"""
     inherits: bool = False
     """the other nodes get the names of the members that are down, and a copy of the primary's storage"""
-    alone: tuple[str, float] | None = None
-    """when the primary's server started by itself, and when that was seen first, in Unix seconds"""
     kept: list[Kept] = field(default_factory=list)
     keys: dict[str, list[str]] = field(default_factory=dict)
     """temporary signing keys that are in JWTs, by account"""
     saved: str = ""
     """the copy of the primary's storage"""
+    confirmed: tuple[str, ...] = ()
+    """streams whose loss, or that of their consumers' positions, was confirmed"""
+    carried: tuple[tuple[str, str], ...] = ()
+    """account and name of the streams in memory that come back from their backups"""
+    is_held: bool = False
+    """the carried streams do not work yet"""
+    digests: dict[str, str] | None = None
+    """of the files that describe the primary's streams and consumers, from before it reported ``streams``"""
+    version: int = 1
+    lost: list[str] = field(default_factory=list)
+    """a sentence for each loss that was seen so far"""
 
     def is_noted(self, node: int, path: str) -> bool:
         """Tell whether it is known how a path of a node was before the join."""
@@ -100,8 +115,12 @@ class RecordFile:
         """Return the folder for backups of single streams."""
         return self.folder / f"backups-{record.mark}"
 
+    def backup(self, record: JoinRecord, stream: StreamRecord) -> Path:
+        """Return the backup of a stream. One that is created again has another."""
+        return self.backups(record) / hashlib.sha256("/".join((*stream.key, stream.created)).encode()).hexdigest()[:32]
+
     def remove_backups(self, record: JoinRecord) -> None:
-        """Remove the backups of single streams: the copy of the storage has these streams as well."""
+        """Remove the backups of single streams."""
         shutil.rmtree(self.backups(record), ignore_errors=True)
 
     def load(self) -> JoinRecord | None:
@@ -112,9 +131,12 @@ class RecordFile:
                 return None
             raise InputError(f"cannot read the join record: {found.why}")
         try:
-            return msgspec.json.decode(found.value, type=JoinRecord)
+            record = msgspec.json.decode(found.value, type=JoinRecord)
         except NOT_JSON:
             raise InputError(f"{self.path} is not a join record") from None
+        if record.version > VERSION:
+            raise InputError(f"{self.path} is from a newer symphony-doctor. Use that version for this join")
+        return record
 
     def save(self, record: JoinRecord) -> None:
         """Write the record, and wait until it is on the disk."""

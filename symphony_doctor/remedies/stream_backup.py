@@ -1,7 +1,4 @@
-"""Backups of single streams through the JetStream API: the one way to get a sealed stream into a cluster.
-
-No server creates a stream that is sealed. It restores one: with its messages, its consumers and the seal.
-"""
+"""Backups of single streams with their consumers, through the JetStream API."""
 
 from __future__ import annotations
 
@@ -9,6 +6,7 @@ import asyncio
 import json
 import os
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -67,12 +65,24 @@ async def back_up(client: Client, stream: str, path: Path) -> None:
         await parts.unsubscribe()
 
 
-async def restore(client: Client, stream: str, last: int, path: Path) -> None:
-    """Restore a stream with one replica, unless it is there up to its ``last`` message. Raises ``AdoptionFailed``."""
+def last_sequence(path: Path) -> int | None:
+    """Return the last sequence in a backup, ``None`` without one. Raises ``AdoptionFailed``."""
+    try:
+        with path.open("rb") as file:
+            return int(json.loads(file.readline())["state"]["last_seq"])
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, KeyError):
+        raise AdoptionFailed(f"cannot read the backup {path}") from None
+
+
+async def restore(client: Client, config: Mapping[str, Any], path: Path) -> None:
+    """Restore a stream with a configuration, unless it has all messages of the backup. Raises ``AdoptionFailed``."""
+    stream = config["name"]
     try:
         with path.open("rb") as file:
             head: dict[str, Any] = json.loads(file.readline())
-            target = await _target(client, stream, last, {**head, "config": {**head["config"], "num_replicas": 1}})
+            target = await _target(client, stream, head["state"]["last_seq"], {**head, "config": config})
             while target:
                 part = file.read(_PART)
                 answer = await _send(client, target, part)

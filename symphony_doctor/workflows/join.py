@@ -12,24 +12,41 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import DoctorError, UsageError
+from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.remedies.adoption import StreamRecord
 from symphony_doctor.remedies.join_configuration import PlannedNode, plan_nodes, read_nodes
-from symphony_doctor.remedies.join_record import REVERSIBLE, JoinRecord, Phase, RecordFile, unfinished
-from symphony_doctor.remedies.join_steps import REMOVAL, Join, JoinAccess, JoinFailed
+from symphony_doctor.remedies.join_memory import NamedLoss
+from symphony_doctor.remedies.join_record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile, unfinished
+from symphony_doctor.remedies.join_replicas import ReadRoom
+from symphony_doctor.remedies.join_site import JoinAccess, JoinFailed, Site, Tell, with_own_data
+from symphony_doctor.remedies.join_steps import Join
+from symphony_doctor.remedies.join_undo import (
+    REMOVAL,
+    leave,
+    losses_of_undo,
+    release,
+    stop_clustered_primary,
+    stop_unused_nodes,
+    withdraw,
+)
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell
+from symphony_doctor.safety.preflight import Room
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.join_plan import JoinPlan, check_plan, plan_join, plan_lines, wrapped
+from symphony_doctor.workflows.join_plan import JoinPlan, check_plan, on_disk, plan_join
+from symphony_doctor.workflows.join_text import loss_lines, plan_lines, some, wrapped
 from symphony_doctor.workflows.rules import load_rules
 
 _HEALTHY_WITHIN = 60.0
 _PAUSE = 2.0
+_SHOWN = 20
+_TOO_FEW = frozenset({"JS001", "JS018"})
 
-Tell = Callable[[str], None]
+Agrees = Callable[[str, str], bool]
+"""Asks a question. With a name, the question is a loss that the name confirms."""
 
 
 class Mode(Enum):
@@ -51,6 +68,7 @@ class JoinRequest(Struct, frozen=True):
     mark: str
     replaced: tuple[str, ...] = ()
     mode: Mode = Mode.JOIN
+    confirmed: tuple[str, ...] = ()
 
     @property
     def places(self) -> tuple[str, ...]:
@@ -58,20 +76,21 @@ class JoinRequest(Struct, frozen=True):
         return tuple(each.place.identity for each in self.shells)
 
 
-async def join(request: JoinRequest, known: Secrets, tell: Tell, agrees: Callable[[str], bool]) -> int:
+async def join(request: JoinRequest, known: Secrets, tell: Tell, agrees: Agrees) -> int:
     """Join the nodes and return the exit status. Raises ``DoctorError`` where nothing was changed, or a step failed."""
     file = RecordFile(request.folder, request.places[0])
     record = file.load()
     if request.mode is Mode.UNDO:
-        return await _undo(request, record, file, tell, agrees)
+        return await _undo(request, record, file, known, tell, agrees)
     if record is not None and unfinished(record, request.places):
         if record.phase is Phase.WITHDRAWN:
             raise UsageError("an undo of the last join is not complete. Run it again with --undo")
         if request.mode is not Mode.JOIN or request.access is None:
             raise UsageError(f"a join of these nodes is not complete ({record.phase}). Run it again to continue it")
         tell(f"Continuing the join at: {record.phase}")
-        nodes = await _planned_again(request, record)
-        return await _carry_out(request, Join(nodes, record, file, request.access, tell), known, tell)
+        record.confirmed += request.confirmed
+        site = Site(await _planned_again(request, record), record, file, request.access, tell)
+        return await _carry_out(request, site, known)
     if record is not None and _is_done(record, request):
         request = replace(request, replaced=())  # these nodes are replaced already
     return await _begin(request, file, known, tell, agrees)
@@ -83,51 +102,59 @@ def _is_done(record: JoinRecord, request: JoinRequest) -> bool:
     return is_same and record.phase is Phase.COMPLETE and bool(record.kept)
 
 
-async def _begin(
-    request: JoinRequest, file: RecordFile, known: Secrets, tell: Tell, agrees: Callable[[str], bool]
-) -> int:
+async def _begin(request: JoinRequest, file: RecordFile, known: Secrets, tell: Tell, agrees: Agrees) -> int:
     """Plan a new join, and do as much of it as is wanted."""
     plan = await plan_join(request.shells, request.addresses, request.access, known, request.replaced)
     for line in plan_lines(plan, request.mark):
         tell(line)
     await check_plan(plan, known)
-    record = JoinRecord(request.mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams)
+    record = JoinRecord(request.mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams, version=VERSION)
     record.replaced, record.inherits = request.replaced, plan.inherits
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
+    site = Site(plan.nodes, record, file, request.access, tell)
     if request.mode is Mode.DRY_RUN:
         _tell_files(plan, tell)
-        can_check = request.access is not None and not plan.is_complete
-        return int(can_check and await _is_blocked(Join(plan.nodes, record, file, request.access, tell), tell))
+        return int(request.access is not None and not plan.is_complete and await _is_blocked(site))
     if plan.is_complete:
         tell("These nodes are one cluster already, and all streams have their replicas. Nothing was changed.")
         return 0
     if request.mode is Mode.CONFIG_ONLY:
-        return await _write_only(plan, record, file, tell, agrees)
+        return await _write_only(plan, Join(site, _room(request, site, known)), agrees)
     if request.access is None:
         raise UsageError("--creds FILE is missing")
-    work = Join(plan.nodes, record, file, request.access, tell)
-    if await _is_blocked(work, tell):
+    if (
+        await _is_blocked(site)
+        or not _are_confirmed(plan.losses, request, site, agrees)
+        or not agrees("Apply this plan?", "")
+    ):
         tell("Nothing was changed.")
         return 1
-    if not agrees("Apply this plan?"):
-        tell("Nothing was changed.")
-        return 1
-    await work.enter_accounts()
-    record.phase = Phase.RECORDED
-    file.save(record)
-    return await _carry_out(request, work, known, tell)
+    await site.enter_accounts()
+    site.complete(Phase.RECORDED)
+    return await _carry_out(request, site, known)
 
 
-async def _is_blocked(work: Join, tell: Tell) -> bool:
+def _are_confirmed(losses: Iterable[NamedLoss], request: JoinRequest, site: Site, agrees: Agrees) -> bool:
+    """Ask for each stream that loses something, and record the names."""
+    names = {each.name: each.sentence for each in losses}
+    site.record.confirmed = tuple(names)
+    lacking = [name for name, text in names.items() if name not in request.confirmed and not agrees(text, name)]
+    if lacking:
+        site.tell(f"To confirm the loss, use {' '.join(map(confirmation, lacking))}")
+    return not lacking
+
+
+async def _is_blocked(site: Site) -> bool:
     """Name the accounts with streams that nobody can log in to."""
-    blocked = await work.blocked_accounts()
+    async with site.system() as system:
+        blocked = await site.blocked_accounts(system, site.record.streams)
     if not blocked:
         return False
     for line in wrapped(
         f"No credentials for {len(blocked)} accounts with streams: {', '.join(blocked[:5])}. Use --repair-creds FILE "
         "for each, or --temporary-keys."
     ):
-        tell(line)
+        site.tell(line)
     return True
 
 
@@ -138,67 +165,108 @@ async def _planned_again(request: JoinRequest, record: JoinRecord) -> tuple[Plan
     return plan_nodes(files, members=frozenset(record.members), former=frozenset(record.replaced))
 
 
-async def _carry_out(request: JoinRequest, work: Join, known: Secrets, tell: Tell) -> int:
-    try:
-        with locked([work.file.folder]):
-            lost = await work.run()
-    except DoctorError as error:
-        back = ", or with --undo to restore the old configuration" if work.record.phase in REVERSIBLE else ""
-        raise JoinFailed(f"{error}. The join is not complete. Run the same command again to continue{back}") from None
-    except asyncio.CancelledError:
-        tell("The join is not complete. Run the same command again to continue")
-        raise
-    if lost:
-        for line in lost[:20]:
-            tell(f"  {line}")
-        saved = f" A copy of the old storage is in {work.record.saved}." if work.record.saved else ""
-        raise JoinFailed(f"{len(lost)} streams or consumers differ from before the join.{saved}")
-    streams = [each for each in work.record.streams if each.is_file]
-    tell("")
-    for line in _summary(work, streams):
-        tell(line)
-    return await _diagnose(request, work, known, tell)
-
-
-def _summary(work: Join, streams: Sequence[StreamRecord]) -> Iterable[str]:
-    messages = sum(each.messages for each in streams)
-    consumers = sum(len(each.consumers) for each in streams)
-    yield from wrapped(
-        f"{', '.join(each.name for each in work.nodes)} are now one cluster of {len(work.nodes)} nodes. It has all "
-        f"{len(streams)} streams, with {messages:,} messages and {consumers} consumers."
-    )
-    for reason, names in work.limited.items():
-        shown = ", ".join(names[:3]) + (" ..." if len(names) > 3 else "")  # noqa: PLR2004 - enough to search for
-        yield from wrapped(f"{len(names)} streams have too few replicas ({shown}): {reason}")
-    if work.record.saved:
-        yield from wrapped(
-            f"A copy of the old storage stays on {work.primary.name} until you remove it: {work.record.saved}"
-        )
-
-
-async def _diagnose(request: JoinRequest, work: Join, known: Secrets, tell: Tell) -> int:
-    """Report what the rules still find, as soon as nothing changes by itself any more."""
-    if request.access is None:
-        return 0
-    look = Request(
-        directories=tuple(replace(each.shell.place, name=each.name) for each in work.nodes),
-        servers=tuple(server_address(f"nats://{each.client}", "--creds") for each in work.nodes),
-        credentials=request.access.system,
-        tls=request.access.tls,
+def _look(request: JoinRequest, site: Site) -> Request:
+    return Request(
+        directories=tuple(replace(each.shell.place, name=each.name) for each in site.nodes),
+        servers=tuple(server_address(f"nats://{each.client}", "--creds") for each in site.nodes),
+        credentials=site.access.system,
+        tls=site.access.tls,
         environment=request.shells[0].environment,
         read_logs=False,
     )
+
+
+def _room(request: JoinRequest, site: Site, known: Secrets) -> ReadRoom:
+    async def read() -> Room:
+        return Room.of_cluster(await observe(_look(request, site), known))
+
+    return read
+
+
+async def _carry_out(request: JoinRequest, site: Site, known: Secrets) -> int:
+    record, work = site.record, Join(site, _room(request, site, known))
+    with locked([site.file.folder]):
+        try:
+            await work.run()
+        except DoctorError as error:
+            raise JoinFailed(f"{error}. {await _after_failure(request, site)}") from None
+        except asyncio.CancelledError:
+            site.tell(_unfinished(record))
+            raise
+    _must_have_all(site, "join")
+    site.tell("")
+    for line in _summary(site, work.replication.limited):
+        site.tell(line)
+    status = await _diagnose(_look(request, site), known, site.tell, is_whole=not work.replication.limited)
+    return max(status, bool(work.replication.limited))
+
+
+def _unfinished(record: JoinRecord) -> str:
+    back = record.phase in REVERSIBLE or not (record.grows or record.inherits)
+    return "The join is not complete. Run the same command again to continue" + (
+        ", or with --undo to restore the old configuration" if back else ""
+    )
+
+
+async def _after_failure(request: JoinRequest, site: Site) -> str:
+    """Let a single instance run as before if its cluster did not come up; say how things stand."""
+    record = site.record
+    if not (record.grows or record.inherits):
+        try:
+            if await stop_unused_nodes(site):
+                site.tell("The join failed. Restoring the old configuration")
+                await _put_back(request, site, restarts=True)
+                lost = "".join(f". {each}" for each in record.lost[:_SHOWN])
+                return f"The join was undone, and {site.primary.name} runs as before{lost}"
+        except DoctorError as error:
+            site.tell(f"Cannot restore the old configuration: {error}")
+    return _unfinished(record)
+
+
+def _must_have_all(site: Site, change: str) -> None:
+    """Raise ``JoinFailed`` if the ledger has found a difference."""
+    record = site.record
+    if record.lost:
+        for line in record.lost[:_SHOWN]:
+            site.tell(f"  {line}")
+        saved = f" A copy of the storage from before the join is in {record.saved}" if record.saved else ""
+        raise JoinFailed(f"{len(record.lost)} streams or consumers differ from before the {change}.{saved}")
+
+
+def _summary(site: Site, limited: Mapping[str, Sequence[str]]) -> Iterable[str]:
+    record = site.record
+    streams = [each for each in with_own_data(record.streams) if each.name not in record.confirmed]
+    messages = sum(each.messages for each in streams)
+    consumers = sum(each.is_durable for stream in streams for each in stream.consumers)
+    yield from wrapped(
+        f"{', '.join(each.name for each in site.nodes)} are now one cluster of {len(site.nodes)} nodes. All replicas "
+        f"of {len(streams)} streams were compared. They had {messages:,} messages and {consumers} consumers before."
+    )
+    if record.confirmed:
+        yield from wrapped(f"As confirmed, these streams lost messages or positions: {', '.join(record.confirmed)}")
+    for reason, names in limited.items():
+        yield from wrapped(f"Too few replicas: {some(names)}. {reason[:1].upper()}{reason[1:]}.")
+    if record.saved:
+        yield from wrapped(
+            f"A copy of the old storage stays on {site.primary.name} until you remove it: {record.saved}"
+        )
+
+
+async def _diagnose(look: Request, known: Secrets, tell: Tell, *, is_whole: bool) -> int:
+    """Report what the rules still find, as soon as nothing changes by itself any more."""
     loop = asyncio.get_running_loop()
     until = loop.time() + _HEALTHY_WITHIN
     while True:
         report = diagnose(load_rules(()).checks, await observe(look, known))
         found = [each for each in report.findings if each.severity >= Severity.ERROR]
-        if not found or loop.time() > until:
+        # replicas that were left out do not come by themselves
+        if all(each.code in _TOO_FEW and not is_whole for each in found) or loop.time() > until:
             break
         await asyncio.sleep(_PAUSE)
     for each in found:
         tell(f"{each.severity.name} {each.code} {each.finding.title}")
-    tell("Healthy." if not found else "`symphony-doctor run` explains each finding.")
+    if found or is_whole:
+        tell("Healthy." if not found else "`symphony-doctor run` explains each finding.")
     return 1 if found else 0
 
 
@@ -213,19 +281,17 @@ def _tell_files(plan: JoinPlan, tell: Tell) -> None:
     tell("Nothing was changed.")
 
 
-async def _write_only(
-    plan: JoinPlan, record: JoinRecord, file: RecordFile, tell: Tell, agrees: Callable[[str], bool]
-) -> int:
-    if not agrees("Write this configuration?"):
+async def _write_only(plan: JoinPlan, work: Join, agrees: Agrees) -> int:
+    site, tell = work.site, work.site.tell
+    if not agrees("Write this configuration?", ""):
         tell("Nothing was changed.")
         return 1
-    work = Join(plan.nodes, record, file, None, tell)
-    file.save(record)
-    with locked([file.folder]):
+    site.save()
+    with locked([site.file.folder]):
         await work.write_files()
     tell("")
     first = plan.nodes[0].name
-    if not plan.grows and await work.has_streams():
+    if not plan.grows and await on_disk(site.primary):
         for line in wrapped(
             f"WARNING: do not start or restart these nodes yet. {first} has streams, and a cluster deletes streams "
             "that it does not know. Run the same command without --config-only to start the nodes in a safe order."
@@ -237,53 +303,70 @@ async def _write_only(
 
 
 async def _undo(
-    request: JoinRequest,
-    record: JoinRecord | None,
-    file: RecordFile,
-    tell: Tell,
-    agrees: Callable[[str], bool],
+    request: JoinRequest, record: JoinRecord | None, file: RecordFile, known: Secrets, tell: Tell, agrees: Agrees
 ) -> int:
     """Let the primary run as before the join, with all that is new, and put all files back."""
-    if record is None or not record.kept:
+    if record is None or (not record.kept and record.phase in {Phase.COMPLETE, Phase.CONFIGURED_ONLY}):
         raise UsageError("nothing to undo: no join of this primary is recorded")
-    if record.places != request.places:
-        raise UsageError(f"the last join had other nodes: {' '.join(record.places)}")
+    _must_be_reversible(request, record)
     first, is_running = request.shells[0], record.phase is not Phase.CONFIGURED_ONLY
-    if record.phase not in REVERSIBLE and (record.grows or record.inherits):
-        raise UsageError(_why_final(record, first.name))
-    if request.access is None and (record.keys or record.phase not in REVERSIBLE or (record.grows and is_running)):
-        raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
+    site = Site(await _planned_again(request, record), record, file, request.access, tell)
+    is_instance = is_running and not record.grows and not record.inherits
     question = f"Restore the old configuration of {len(request.shells)} nodes?"
     if record.phase not in REVERSIBLE:
         question = f"Move all streams to {first.name}, stop the other nodes, and restore the old configuration?"
-    if not agrees(question):
+    losses = await losses_of_undo(site) if is_instance and record.phase is not Phase.WITHDRAWN else []
+    for line in loss_lines(losses):
+        tell(line)
+    earlier = record.confirmed if record.phase in REVERSIBLE else ()
+    if not _are_confirmed(losses, request, site, agrees) or not agrees(question, ""):
+        tell("Nothing was changed.")
         return 1
+    record.confirmed += earlier
     with locked([file.folder]):
-        if record.phase not in REVERSIBLE or (record.grows and is_running):
-            work = Join(await _planned_again(request, record), record, file, request.access, tell)
-            await (work.release() if record.grows else work.withdraw())
-        await _put_back(request, record, file, tell, restarts=is_running and not record.grows)
+        if record.phase is Phase.COMPLETE:
+            record.lost.clear()
+        if record.grows and is_running:
+            await release(site)
+        elif is_running and not await stop_unused_nodes(site):
+            room = _room(request, site, known)
+            await Join(site, room).connect()
+            await withdraw(site, room)
+        await _put_back(request, site, restarts=is_running and not record.grows)
+    _must_have_all(site, "undo")
     return 0
 
 
-async def _put_back(request: JoinRequest, record: JoinRecord, file: RecordFile, tell: Tell, *, restarts: bool) -> None:
-    """Put all files back. With ``restarts``, all nodes stop for it, and the primary starts again."""
-    first = request.shells[0]
-    for shell in request.shells if restarts else ():
-        await shell.control("stop")
+def _must_be_reversible(request: JoinRequest, record: JoinRecord) -> None:
+    if record.places != request.places:
+        raise UsageError(f"the last join had other nodes: {' '.join(record.places)}")
+    if record.phase not in REVERSIBLE and (record.grows or record.inherits):
+        raise UsageError(_why_final(record, request.shells[0].name))
+    has_cluster = record.phase not in REVERSIBLE or record.phase is Phase.PREPARED
+    has_cluster |= record.grows and record.phase is not Phase.CONFIGURED_ONLY
+    if request.access is None and (record.keys or record.is_held or has_cluster):
+        raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
+
+
+async def _put_back(request: JoinRequest, site: Site, *, restarts: bool) -> None:
+    """Put all files back. With ``restarts``, the other nodes are stopped, and the primary runs as before afterwards."""
+    first, record, tell = request.shells[0], site.record, site.tell
+    if restarts:
+        await stop_clustered_primary(site)
+        # from here on the files of a cluster are incomplete, so only an undo may go on
+        is_moved = record.phase is Phase.WITHDRAWN
+        record.kept[:] = [each for each in record.kept if not (is_moved and each.is_sealed)]
+        site.complete(Phase.WITHDRAWN)
     for each in reversed(record.kept):
-        # a sealed stream that was restored has newer consumers than the old directory
-        if record.phase is not Phase.WITHDRAWN or not each.is_sealed:
-            await request.shells[each.node].put_back(each.path, each.kept, is_new=each.is_new)
-            tell(f"{request.shells[each.node].name}: {each.path}")
+        await request.shells[each.node].put_back(each.path, each.kept, is_new=each.is_new)
+        tell(f"{request.shells[each.node].name}: {each.path}")
     files = await read_nodes(request.shells[:1], request.addresses)
     if restarts:
-        await first.control("start")
+        await site.start((site.primary,))
         if request.access is not None:
-            await Join(plan_nodes(files), record, file, request.access, tell).leave()
+            await leave(site)
     record.kept.clear()
-    record.phase = Phase.COMPLETE
-    file.save(record)
+    site.complete(Phase.COMPLETE)
     tell("The old configuration is restored." + (f" Only {first.name} was started." if restarts else ""))
     if restarts and files[0].config is not None and files[0].config.cluster is not None:
         for line in wrapped(

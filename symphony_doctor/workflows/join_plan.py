@@ -6,7 +6,6 @@ Nothing is changed here. Whatever is uncertain raises an error that says what is
 from __future__ import annotations
 
 import re
-import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -16,7 +15,6 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -27,11 +25,15 @@ from symphony_doctor.model.prediction import PossibleLoss, Prediction
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.report import Report
+from symphony_doctor.model.sizes import size_words
 from symphony_doctor.remedies.adoption import ServerState, StreamRecord, read_all_streams, read_state
-from symphony_doctor.remedies.join_configuration import NATS, NodeFiles, PlannedNode, plan_nodes, read_nodes
-from symphony_doctor.remedies.join_steps import SETTLED, JoinAccess, find_endpoint
+from symphony_doctor.remedies.join_configuration import NodeFiles, PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.remedies.join_memory import NamedLoss, restart_losses
+from symphony_doctor.remedies.join_replicas import without_room
+from symphony_doctor.remedies.join_site import JoinAccess, find_endpoint, with_own_data
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.remedies.step_io import connect
+from symphony_doctor.safety.preflight import NodeRoom, Room, StreamUse
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
@@ -43,13 +45,8 @@ from symphony_doctor.workflows.gather import cluster_of, gather, observe
 from symphony_doctor.workflows.rules import choose, load_rules
 
 _FAMILIES: Final = ("CF", "ID", "RT")
-_FAST: Final = 200 * 1024 * 1024
-"""Bytes a second that a disk copies at least, for an estimate."""
-
 _FORGETS_NUMBERED: Final = re.compile(r"2\.10\.")
 """Versions that restore no message of a stream with first_seq: measured with 2.10.26, and not with 2.11.11."""
-
-_WIDTH: Final = 78
 
 
 class JoinPlan(Struct, frozen=True):
@@ -64,8 +61,9 @@ class JoinPlan(Struct, frozen=True):
     size: int = 0
     inherits: bool = False
     """the new nodes get the names of lost ones, and a copy of the primary's storage"""
-    emptied: tuple[str, ...] = ()
-    """streams whose only copy was on a lost node"""
+    losses: tuple[NamedLoss, ...] = ()
+    limited: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    """streams for whose replicas there is no room, with what they need"""
 
     @property
     def is_complete(self) -> bool:
@@ -74,7 +72,7 @@ class JoinPlan(Struct, frozen=True):
         return (
             self.grows
             and all(node.is_member and not any(node.changes()) for node in self.nodes)
-            and all(each.config["num_replicas"] >= wanted for each in self.streams if each.is_file)
+            and all(each.config["num_replicas"] >= wanted for each in with_own_data(self.streams))
         )
 
 
@@ -92,17 +90,15 @@ async def plan_join(
     state, leader, streams = await _primary(files[0], access)
     members = _members(files, state, leader, replaced)
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
-    size, inherits, emptied = 0, False, tuple[str, ...]()
+    size, inherits = 0, False
+    cluster = await _look(nodes if state.leader else nodes[:1], access, known)
     if state.leader:
-        await _must_be_healthy(nodes, access, known, replaced)
+        _must_be_healthy(cluster, replaced)
     else:
-        cluster = await _look(nodes[:1], access, known)
-        prediction = Prediction(cluster)
-        inherits = state.is_clustered and bool(prediction.assignments)
+        inherits = state.is_clustered and bool(Prediction(cluster).assignments)
         if inherits:
             _must_replace_all(nodes[0].name, len(nodes) - 1, cluster, replaced)
             nodes = plan_nodes(files, inherited=replaced)
-            emptied = tuple(each.name for each in prediction.last_copies(replaced))
         elif replaced:
             raise UsageError(f"--replace: {nodes[0].name} is not in a cluster")
         else:
@@ -111,7 +107,46 @@ async def plan_join(
     await _must_have_certificates(nodes)
     held = {node.name: await _held(node, streams, inherits=inherits) for node in nodes if not node.is_member}
     held = {name: count for name, count in held.items() if count}
-    return JoinPlan(nodes, bool(state.leader), state, streams, held, size, inherits, emptied)
+    losses = [*_lost_with_nodes(cluster, replaced)]
+    losses += [] if state.leader else restart_losses(streams, state, nodes[0].network.cluster_name)
+    room = await _future_room(cluster, nodes, streams, grows=bool(state.leader))
+    limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
+    return JoinPlan(nodes, bool(state.leader), state, streams, held, size, inherits, tuple(losses), limited)
+
+
+def _lost_with_nodes(cluster: Cluster, replaced: Sequence[str]) -> Iterator[NamedLoss]:
+    """Yield what only the replaced nodes had. What is unknown is confirmed by the name of its node."""
+    for each in Prediction(cluster).last_copies(replaced):
+        yield NamedLoss(each.name, f"Replacing {', '.join(replaced)} loses {each.name}")
+
+
+async def _future_room(
+    cluster: Cluster, nodes: Sequence[PlannedNode], streams: Sequence[StreamRecord], *, grows: bool
+) -> Room:
+    """Return the room of the cluster once all nodes run, before any stream gets replicas."""
+    now = Room.of_cluster(cluster)
+    names = {each.name for each in nodes if each.is_member}
+    uses = [
+        StreamUse.from_api(
+            each.account,
+            each.config,
+            size=each.size,
+            nodes=sorted(names.intersection(each.copies)) if grows else (nodes[0].name,),
+            consumers=len(each.consumers),
+        )
+        for each in streams
+    ]
+    rooms = [each for each in now.nodes if grows and each.name in names]
+    for node in nodes:
+        if node.after.config is not None and not (grows and node.is_member):
+            _, free = await node.shell.space(node.after.store)
+            total = await node.shell.run("awk '/^MemTotal:/ {print $2}' /proc/meminfo || :", what="read its memory")
+            memory = int(total) * 1024 if total.strip().isdigit() else None
+            holds = uses if node.is_member else ()
+            rooms.append(
+                NodeRoom.configured(node.name, node.after.config, free_disk=free, system_memory=memory, holds=holds)
+            )
+    return Room.of(rooms, now.accounts.values(), uses)
 
 
 async def _must_have_space(nodes: Sequence[PlannedNode], store: str) -> int:
@@ -121,7 +156,9 @@ async def _must_have_space(nodes: Sequence[PlannedNode], store: str) -> int:
         if node is not nodes[0]:
             _, free = await node.shell.space(node.after.store)
         if size > free:
-            raise InputError(f"{node.name}: a copy of {store} needs {_size(size)}, but only {_size(free)} are free")
+            raise InputError(
+                f"{node.name}: a copy of {store} needs {size_words(size)}, but only {size_words(free)} are free"
+            )
     return size
 
 
@@ -227,11 +264,9 @@ async def _look(nodes: Sequence[PlannedNode], access: JoinAccess, known: Secrets
     return await observe(request, known)
 
 
-async def _must_be_healthy(
-    nodes: Sequence[PlannedNode], access: JoinAccess, known: Secrets, replaced: Sequence[str]
-) -> None:
+def _must_be_healthy(cluster: Cluster, replaced: Sequence[str]) -> None:
     """Raise ``InputError`` where a restart, or the removal of the ``replaced`` nodes, would lose streams."""
-    prediction = Prediction(await _look(nodes, access, known))
+    prediction = Prediction(cluster)
     for name, streams in prediction.unassigned.items():
         raise InputError(
             f"{name} has {len(streams)} streams that its cluster does not know. Its next restart deletes them. "
@@ -251,20 +286,19 @@ async def _must_be_healthy(
 
 async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: Sequence[StreamRecord]) -> None:
     """Raise ``InputError`` where not every stream of the primary can be made known to a new cluster."""
-    sealed = [each.name for each in streams if each.is_sealed]
-    if sealed and state.is_clustered:
-        raise InputError(
-            f"{len(sealed)} streams are sealed, such as {sealed[0]}. To back them up, {primary.name} must run as a "
-            f"single instance. Remove the cluster block from its {NATS} and restart it first"
-        )
     numbered = [each.name for each in streams if each.is_file and each.config.get("first_seq", 0) > 1 and each.messages]
     if numbered and _FORGETS_NUMBERED.match(state.version):
         raise InputError(
             f"NATS {state.version} loses the messages of stream {numbered[0]} at any restart, due to "
             "first_seq. Back the stream up, and upgrade first"
         )
-    served = {each.key for each in streams}
-    unknown = sorted(await _on_disk(primary) - served)
+    stored = await on_disk(primary)
+    if gone := [each.name for each in streams if each.is_file and each.key not in stored]:
+        raise InputError(
+            f"{primary.name} serves {len(gone)} streams that are not in {primary.before.store}, such as {gone[0]}. A "
+            "restart loses them. `symphony-doctor run` shows how to keep them"
+        )
+    unknown = sorted(stored - {each.key for each in streams})
     accounts = {name.removesuffix(".jwt") for name in await primary.shell.names(primary.before.accounts)}
     unserved = [key for key in unknown if key[0] in accounts]
     if unserved:
@@ -274,7 +308,7 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
         )
 
 
-async def _on_disk(node: PlannedNode) -> set[tuple[str, str]]:
+async def on_disk(node: PlannedNode) -> set[tuple[str, str]]:
     """Return account and name of each stream in the store of a node."""
     script = 'cd -- "$1/jetstream" 2>/dev/null || exit 0; for d in */streams/*/; do [ -d "$d" ] && echo "$d"; done; :'
     output = await node.shell.run(script, node.before.store, what=f"list {node.before.store}")
@@ -287,7 +321,7 @@ async def _held(node: PlannedNode, streams: Iterable[StreamRecord], *, inherits:
 
     A node that ``inherits`` the name of a lost one may have no data of the cluster at all.
     """
-    held = await _on_disk(node)
+    held = await on_disk(node)
     known = {each.key for each in streams}
     accounts = {each.account for each in streams}
     own = [key for key in held if key[0] in accounts]
@@ -362,94 +396,3 @@ async def check_plan(plan: JoinPlan, known: Secrets) -> None:
     ]
     if found:
         raise InputError(f"the planned configuration has errors: {'; '.join(found)}. Nothing was changed")
-
-
-# --- text ------------------------------------------------------------------------------------------------------------
-
-
-def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
-    """Yield the plan for people, at most 80 columns wide but for paths."""
-    first, others = plan.nodes[0], plan.nodes[1:]
-    names = ", ".join(each.name for each in others if not each.is_member)
-    what = "gets more nodes" if plan.grows else "gets new nodes for lost ones" if plan.inherits else "becomes a cluster"
-    if names:
-        yield from wrapped(f"{first.name} {what}: {names}")
-    else:
-        yield from wrapped(f"{first.name} is in a cluster with {', '.join(each.name for each in others)}")
-    yield ""
-    for node in plan.nodes:
-        listen = node.after.config.client if node.after.config else None
-        routes = node.network.route_listen.rpartition(":")[2]
-        yield f"  {node.name}  {node.shell.place.place}"
-        yield f"      client port {listen.port if listen else DEFAULT_CLIENT_PORT}, route port {routes}"
-        changed = [path.rpartition("/")[2] for path, _ in node.changes()]
-        if changed:
-            yield f"      changes {' and '.join(changed)}"
-        if node.name in plan.held:
-            yield from wrapped(f"has {plan.held[node.name]} streams of its own, which are kept but not used", "      ")
-    if plan.state is not None:
-        yield ""
-        yield from _data_lines(plan)
-    yield ""
-    yield from wrapped(f"Replaced files are kept in folders named before-join-{mark}.")
-
-
-def _data_lines(plan: JoinPlan) -> Iterator[str]:
-    first, files = plan.nodes[0], [each for each in plan.streams if each.is_file]
-    consumers = sum(len(each.consumers) for each in files)
-    accounts = len({each.account for each in files})
-    sealed = [each.name for each in plan.streams if each.is_sealed]
-    memory = [each for each in plan.streams if not each.is_file and not each.is_mirror and each.messages]
-    yield from wrapped(
-        f"{first.name} has {len(files)} streams with {consumers} consumers in {accounts} accounts ({_size(plan.size)})."
-    )
-    seconds = 5 + plan.size // _FAST
-    if plan.grows:
-        yield from wrapped("Nodes with data keep running.")
-    elif plan.inherits:
-        yield from _inheriting_lines(plan, seconds)
-    else:
-        steps = (
-            f"Stop all nodes, and copy the storage of {first.name}: about {seconds} s without service",
-            f"Start {first.name} alone and wait {SETTLED:.0f} s. Its clients can work",
-            "Start enough nodes for a quorum, and make all streams known to the cluster",
-            "Start the others and add replicas",
-        )
-        for number, each in enumerate(steps, 1):
-            yield from wrapped(f"{number}. {each}", "  ")
-    wanted = replicas_wanted(len(plan.nodes))
-    yield from wrapped(
-        f"Every stream gets {wanted} replica{'s' if wanted > 1 else ''}. At the end, all streams are verified."
-    )
-    if sealed and not plan.grows and not plan.inherits:
-        names = ", ".join(sealed[:3])
-        yield from wrapped(
-            f"{len(sealed)} sealed streams are restored from a backup. They cannot be read during steps 1 to 3: {names}"
-        )
-    if memory and not plan.grows:
-        names = ", ".join(each.name for each in memory[:3])
-        yield from wrapped(f"{len(memory)} streams in memory lose their messages, as with any restart: {names}")
-
-
-def _inheriting_lines(plan: JoinPlan, seconds: int) -> Iterator[str]:
-    """Yield the steps that replace all other nodes of a cluster."""
-    first, names = plan.nodes[0].name, ", ".join(each.name for each in plan.nodes[1:])
-    yield from wrapped(f"1. Stop {first}, and copy its storage to {names}: about {seconds} s for each", "  ")
-    yield from wrapped("2. Start all nodes", "  ")
-    yield from wrapped(f"Never start the old {names} again: they have the same names and older data.")
-    if plan.emptied:
-        shown = ", ".join(plan.emptied[:5]) + (" ..." if len(plan.emptied) > 5 else "")  # noqa: PLR2004 - enough
-        yield from wrapped(
-            f"WARNING: {len(plan.emptied)} streams had their only copy on a lost node. They will be empty: {shown}"
-        )
-
-
-def _size(count: int) -> str:
-    return f"{count / 1e9:.1f} GB" if count >= 1e9 else f"{count / 1e6:.0f} MB"  # noqa: PLR2004
-
-
-def wrapped(text: str, indent: str = "") -> list[str]:
-    """Break a paragraph at 78 columns."""
-    return textwrap.wrap(
-        text, _WIDTH, initial_indent=indent, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False
-    )

@@ -31,7 +31,7 @@ from symphony_doctor.remedies import system_key
 from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, endpoints_of, locked_for
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
-from symphony_doctor.remedies.join_steps import JoinAccess
+from symphony_doctor.remedies.join_site import JoinAccess
 from symphony_doctor.remedies.journal import Journal, default_directory
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell, shell_of
@@ -120,14 +120,14 @@ def executor_of(
         mark = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
         primary, *others = shells
         node = cluster.node(primary.name)
-        request = JoinRequest(tuple(shells), {}, access, folder, mark)
+        request = JoinRequest(tuple(shells), {}, access, folder, mark, confirmed=tuple(repair_options.confirmed))
         try:
             if node is None or not node.is_up:
                 # alone it has no quorum, and deletes nothing
                 for each in others:
                     await each.control("stop")
                 await primary.control("start")
-            status = await join(request, setting.known, say, lambda _: True)
+            status = await join(request, setting.known, say, lambda _, name: not name)
         except DoctorError as error:
             raise RepairFailed(str(error)) from None
         if status:

@@ -9,19 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.remedies.adoption import (
-    AdoptionFailed,
-    StreamRecord,
-    concentrate,
-    read_all_streams,
-    replicate,
-    restore_acknowledgements,
-)
 from tests.joining import clients, instance
 from tests.joining.instance import Instance
 from tests.remedies import contents
@@ -46,7 +37,7 @@ def test_join_keeps_all_data_and_repairs_a_split_identity(tmp_path: Path) -> Non
                 nodes = ("node1", "node2", host.url(one.directory("node3")))
                 environment = {**os.environ, **host.environment}
                 async with clients.busy(one.lab, "alice") as work:
-                    await asyncio.to_thread(one.start_and_kill, "runs alone", *nodes, environment=environment)
+                    await asyncio.to_thread(one.start_and_kill, "Starting node2", *nodes, environment=environment)
                     done = await asyncio.to_thread(one.join, *nodes, environment=environment)
                 assert done.returncode == 0, (done.stdout, done.stderr)
                 assert "Continuing the join" in done.stdout
@@ -74,7 +65,7 @@ def test_a_join_that_has_not_made_a_cluster_yet_can_be_undone(tmp_path: Path) ->
     async def scenario() -> None:
         async with instance.running(tmp_path / "lab", accounts=1) as one:
             config = (one.directory("node1") / "nats.config").read_bytes()
-            await asyncio.to_thread(one.start_and_kill, "runs alone", "node1", "node2", "node3")
+            await asyncio.to_thread(one.start_and_kill, "Starting node2", "node1", "node2", "node3")
             done = await asyncio.to_thread(one.join, "node1", "node2", "node3", options=("--undo", "--yes"))
             assert done.returncode == 0, (done.stdout, done.stderr)
             assert (one.directory("node1") / "nats.config").read_bytes() == config
@@ -182,74 +173,6 @@ def test_the_last_node_of_a_cluster_gets_new_nodes(tmp_path: Path) -> None:
         finally:
             one.reload()
             await one.lab.stop()
-
-    asyncio.run(scenario())
-
-
-def test_acknowledgements_are_copied_to_all_nodes(tmp_path: Path) -> None:
-    """A consumer of a work queue always has as many replicas as its stream."""
-
-    async def scenario() -> None:
-        async with Lab.running(tmp_path / "lab", nodes=3, user_accounts=1) as lab:
-            async with lab.client("alice") as client:
-                for retention in ("limits", "workqueue", "interest"):
-                    name = retention.upper()
-                    config = {**contents.configuration(name, 3), "retention": retention}
-                    await buckets.create_streams(client, [config])
-                    consumer = {"durable_name": "billing", "ack_policy": "explicit"}
-                    body = {"stream_name": name, "config": consumer}
-                    await buckets.request(client, f"CONSUMER.DURABLE.CREATE.{name}.billing", body)
-                    await contents.publish(client, name, 9)
-                    await contents.acknowledge(client, name, 6)
-            async with lab.system_client() as system:
-                streams = await read_all_streams(system, [each.name for each in lab.nodes])
-            async with lab.client("alice") as client:
-                for stream in streams:
-                    for each in stream.consumers:
-                        best = replace(each, copies={**dict.fromkeys(each.copies, 0), "node2": 6})
-                        await restore_acknowledgements(client, stream, best, 6)
-                        info = await buckets.request(client, f"CONSUMER.INFO.{stream.name}.{each.name}")
-                        assert info["ack_floor"]["stream_seq"] == 6
-                        assert len(info["cluster"]["replicas"]) == 2
-
-    asyncio.run(scenario())
-
-
-def test_a_whole_copy_replaces_those_that_lost_all_messages(tmp_path: Path) -> None:
-    """Two of three replicas start empty before the third one, and may elect one of them."""
-
-    async def scenario() -> None:
-        async with Lab.running(tmp_path / "lab", nodes=3, user_accounts=1) as lab:
-            names = [each.name for each in lab.nodes]
-
-            async def orders() -> StreamRecord:
-                async with lab.system_client() as system:
-                    return next(each for each in await read_all_streams(system, names) if each.name == "ORDERS")
-
-            async with lab.client("alice") as client:
-                await buckets.create_streams(client, [contents.configuration("ORDERS", 3)])
-                await contents.publish(client, "ORDERS", 50)
-            before = await orders()
-            for name in names:
-                await lab.stop_node(name)
-            for name in names[1:]:
-                store = lab.root / name / "storage" / "jetstream"
-                for folder in [*store.glob(f"*/_js_/{before.group}"), *store.glob("*/streams/ORDERS")]:
-                    shutil.rmtree(folder)
-            for name in [*names[1:], "node1"]:
-                await lab.start_node(name)
-            async with lab.client("alice") as client:
-                with pytest.raises(AdoptionFailed, match="has messages up to 50 of 51"):
-                    await concentrate(client, "ORDERS", "node1", 51)
-                assert (await orders()).config["num_replicas"] == 3
-                await concentrate(client, "ORDERS", "node1", 50)
-                await replicate(client, before, 3)
-
-            async def complaint() -> str | None:
-                copies = (await orders()).copies
-                return None if copies == dict.fromkeys(names, 50) else str(copies)
-
-            await control.until(complaint, within=60)
 
     asyncio.run(scenario())
 

@@ -25,7 +25,7 @@ _TERM = _INDEX = 1
 
 
 class Asset(Struct, frozen=True):
-    """A stream or a consumer. ``created`` is the server's own text: its nanoseconds identify a stream to its readers."""
+    """A stream or a consumer. ``created`` is the server's own text: its nanoseconds identify a stream to sources."""
 
     name: str
     created: str

@@ -15,7 +15,9 @@ _LOW: Final = (1 << 32) - 1
 _PACKET: Final = struct.Struct("<4Q")
 _FIRST: Final = (0xDBE6D5D5FE4CCE2F, 0xA4093822299F31D0, 0x13198A2E03707344, 0x243F6A8885A308D3)
 _SECOND: Final = (0x3BD39E10CB0EF593, 0xC0ACF169B5F18A8C, 0xBE5466CF34E90C6C, 0x452821E638D01377)
-_ZIPPER: Final = itemgetter(*(half + at for half in (0, 16) for at in bytes.fromhex("030c02050e010f000b040a0d09060807")))
+_ZIPPER: Final = itemgetter(
+    *(half + at for half in (0, 16) for at in bytes.fromhex("030c02050e010f000b040a0d09060807"))
+)
 
 
 def checksum(key: bytes, data: bytes) -> bytes:

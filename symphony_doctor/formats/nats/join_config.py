@@ -13,7 +13,7 @@ from msgspec import Struct
 from symphony_doctor.formats.nats.edit import EditError, remove_key, set_source, set_value, source_at, spelled
 
 TAG: Final = "!jetstream"
-"""Tag of a server that votes and gets no streams: until the data is safe, all streams are created where it is."""
+"""Tag of a server that gets no streams. A join of release 0.2.0 that was interrupted can have left it."""
 
 _OWN: Final = (
     ("server_name",),
@@ -125,17 +125,6 @@ def clustered_config(text: str, block: str | None, network: NodeNetwork, file: s
     return f"{text}\n\ncluster {_cluster(block, network, file)}\n"
 
 
-def with_tag(text: str, file: str) -> str:
-    """Return a nats.config whose server has ``TAG`` beside its other tags."""
-    tags = source_at(text, file, ("server_tags",))
-    if tags is None:
-        return f"server_tags: [ {spelled(TAG)} ]\n{text}"
-    if TAG in tags:
-        return text
-    inner = tags[1:-1].strip().rstrip(",") if tags.startswith("[") else tags
-    return set_source(text, file, ("server_tags",), f"[ {spelled(TAG)}{', ' if inner else ' '}{inner} ]")
-
-
 def without_tag(text: str, file: str) -> str:
     """Return a nats.config without ``TAG``."""
     tags = source_at(text, file, ("server_tags",))
@@ -216,4 +205,4 @@ def _rebased(text: str, file: str, moved: tuple[str, str]) -> str:
     return text
 
 
-__all__ = ["TAG", "EditError", "NodeNetwork", "clustered_config", "joining_config", "with_tag", "without_tag"]
+__all__ = ["TAG", "EditError", "NodeNetwork", "clustered_config", "joining_config", "without_tag"]

@@ -9,11 +9,10 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.cli import main
-from symphony_doctor.formats.nats.join_config import NodeNetwork, joining_config, with_tag, without_tag
+from symphony_doctor.formats.nats.join_config import NodeNetwork, joining_config, without_tag
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.identity import Identity, create_identity
 from symphony_doctor.lab.layout import NodeAddress
-from symphony_doctor.remedies.adoption import ConsumerRecord, StreamRecord, losses
 from symphony_doctor.remedies.join_configuration import read_config
 from symphony_doctor.remedies.join_record import JoinRecord, Kept, Phase, RecordFile
 
@@ -140,42 +139,15 @@ def test_a_joining_node_keeps_what_is_its_own() -> None:
     assert "ssd" not in text
 
 
-@pytest.mark.parametrize("text", ["port: 1\n", 'server_tags: [ "a", b ]\nport: 1\n'])
-def test_the_tag_goes_as_it_came(text: str) -> None:
-    tagged = with_tag(text, "f")
-    assert tagged != text
-    assert with_tag(tagged, "f") == tagged
-    assert without_tag(tagged, "f") == text
-
-
-def stream(
-    messages: int, first: int, last: int, acknowledged: int | None = 5, config: dict[str, object] | None = None
-) -> StreamRecord:
-    consumers = () if acknowledged is None else (ConsumerRecord("c", {"durable_name": "c"}, acknowledged, 0),)
-    return StreamRecord("A", "S", config or {}, messages, first, last, consumers)
-
-
 @pytest.mark.parametrize(
-    ("after", "is_lost"),
+    ("tagged", "text"),
     [
-        (stream(10, 1, 10), False),
-        (stream(12, 1, 12, 7), False),
-        (stream(6, 7, 12), True),
-        (stream(0, 11, 10), True),
-        (stream(9, 1, 10), True),
-        (stream(0, 0, 0), True),
-        (stream(10, 1, 10, 4), True),
-        (stream(10, 1, 10, None), True),
-        (None, True),
+        ('server_tags: [ "!jetstream" ]\nport: 1\n', "port: 1\n"),
+        ('server_tags: [ "!jetstream", "a", b ]\nport: 1\n', 'server_tags: [ "a", b ]\nport: 1\n'),
     ],
 )
-def test_losses_are_told_from_what_clients_did(after: StreamRecord | None, *, is_lost: bool) -> None:
-    assert bool(losses([stream(10, 1, 10)], [after] if after else [])) is is_lost
-
-
-@pytest.mark.parametrize("config", [{"max_msgs": 6}, {"max_age": 1}, {"retention": "workqueue"}])
-def test_messages_that_limits_removed_are_not_lost(config: dict[str, object]) -> None:
-    assert not losses([stream(10, 1, 10, config=config)], [stream(6, 7, 12, config=config)])
+def test_the_tag_of_an_earlier_release_is_removed(tagged: str, text: str) -> None:
+    assert without_tag(tagged, "f") == text
 
 
 @pytest.mark.parametrize(("grows", "why"), [(True, "removing-a-node.md"), (False, "without the new nodes")])

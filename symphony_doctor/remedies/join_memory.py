@@ -1,0 +1,193 @@
+"""Carries streams in memory over the restart of their only server.
+
+Such a stream is held first, so that its server acknowledges no message that the backup lacks. Until it is restored, a
+placeholder has its name: a client that created the stream again would block the restore.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec import Struct
+from nats.aio.client import Client
+
+from symphony_doctor.remedies.adoption import AdoptionFailed, ServerState, StreamRecord, ask_jetstream
+from symphony_doctor.remedies.stream_backup import back_up, last_sequence, restore
+
+_HELD: Final = "_symphony_doctor.held"
+_PLACEHOLDER: Final = "_symphony_doctor.placeholder"
+_BACKS_UP_MEMORY: Final = (2, 15)
+_LIMITS: Final = ("retention", "max_msgs", "max_bytes", "max_age", "max_msgs_per_subject")
+_PAUSE: Final = timedelta(hours=1)
+_IN_FLIGHT: Final = 0.5
+"""Seconds for clients to acknowledge what was delivered before the pause."""
+
+_NOT_FOUND: Final = 10059
+
+
+class NamedLoss(Struct, frozen=True):
+    """Something that a change destroys. It needs a confirmation of ``name``, the stream."""
+
+    name: str
+    sentence: str
+
+
+def volatile(streams: Collection[StreamRecord]) -> list[StreamRecord]:
+    """Return the streams in memory that do not fill up again from an origin."""
+    by_name: dict[str, list[StreamRecord]] = {}
+    for each in streams:
+        by_name.setdefault(each.name, []).append(each)
+
+    def refills(mirror: StreamRecord) -> bool:
+        link = mirror.config["mirror"]
+        origins = [each for each in by_name.get(link["name"], ()) if each is not mirror]
+        # the origin of an external mirror is in any account that exports it
+        origins = [each for each in origins if link.get("external") or each.account == mirror.account]
+        return not _positions(mirror) and (not mirror.messages or any(_covers(each, mirror) for each in origins))
+
+    return [each for each in streams if not each.is_file and not (each.is_mirror and refills(each))]
+
+
+def _covers(origin: StreamRecord, mirror: StreamRecord) -> bool:
+    """Tell whether an origin has all messages of its mirror. With equal limits, a mirror that differs only lags."""
+    if origin.config.get("retention", "limits") != "limits":
+        return False
+    has_all = origin.first <= mirror.first and origin.messages >= mirror.messages
+    return has_all or all(origin.config.get(key) == mirror.config.get(key) for key in _LIMITS)
+
+
+def _positions(stream: StreamRecord) -> list[str]:
+    return [each.name for each in stream.consumers if each.is_durable and each.delivered]
+
+
+def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
+    """Say why a stream cannot be carried into a ``cluster``, or out of one if that is empty."""
+    if server.is_clustered and not server.leader:
+        return "a server without a quorum cannot back it up"
+    if not server.is_at_least(*_BACKS_UP_MEMORY):
+        return f"NATS {server.version} cannot back it up"
+    placement = stream.config.get("placement") or {}
+    wanted = {tag.lower() for tag in placement.get("tags") or () if not tag.startswith("!")}
+    if cluster and (not wanted <= set(server.tags) or (placement.get("cluster") or cluster) != cluster):
+        return f"its placement does not match {server.name}"
+    return ""
+
+
+def restart_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
+    """Yield what a restart of the only server destroys, although all is carried over that can be."""
+    for each in volatile(streams):
+        # a work queue can be empty at this moment, and have messages at the next
+        if each.last and (why := obstacle(each, server, cluster)):
+            positions = " and the positions of its consumers" if _positions(each) else ""
+            yield NamedLoss(
+                each.name, f"Stream {each.name} is in memory, and {why}. It loses {each.messages:,} messages{positions}"
+            )
+    for each in streams:
+        names = [it.name for it in each.consumers if it.is_durable and not it.is_kept and it.delivered]
+        if each.is_file and names:
+            what = f"Consumer {names[0]} has its" if len(names) == 1 else f"Consumers {', '.join(names)} have their"
+            yield NamedLoss(each.name, f"{what} position in memory. Stream {each.name} delivers its messages again")
+
+
+def placeholder(stream: StreamRecord) -> dict[str, Any]:
+    """Return the configuration of an empty stream that accepts no message."""
+    # an account can require max_bytes
+    kept: dict[str, Any] = {key: stream.config[key] for key in ("name", "storage", "max_bytes") if key in stream.config}
+    return {**kept, "subjects": [f"{_PLACEHOLDER}.{stream.name}"], "num_replicas": 1}
+
+
+def _is(kind: str, config: Mapping[str, Any]) -> bool:
+    return config.get("subjects") == [f"{kind}.{config.get('name')}"]
+
+
+async def hold(client: Client, streams: Iterable[StreamRecord]) -> None:
+    """Let streams accept and deliver no further message."""
+    is_paused = False
+    for stream in streams:
+        if stream.config.get("subjects") and not stream.config.get("sealed"):
+            config = {
+                key: value for key, value in stream.config.items() if key not in {"republish", "subject_transform"}
+            }
+            config["subjects"] = [f"{_HELD}.{stream.name}"]
+            await ask_jetstream(client, f"STREAM.UPDATE.{stream.name}", config)
+        until = (datetime.now(UTC) + _PAUSE).isoformat()
+        for each in stream.consumers:
+            if each.is_durable:
+                await _pause(client, stream.name, each.name, until)
+                is_paused = True
+    if is_paused:
+        await asyncio.sleep(_IN_FLIGHT)
+
+
+async def carry_out(client: Client, stream: StreamRecord, path: Path) -> None:
+    """Back up a held stream. A placeholder leaves the backup of its stream as it is."""
+    info = await stream_info(client, stream.name)
+    if info is not None and not _is(_PLACEHOLDER, info["config"]):
+        await back_up(client, stream.name, path)
+
+
+async def bring_back(client: Client, stream: StreamRecord, path: Path) -> str:
+    """Let a stream work again, from its backup if its server restarted. Return what is lost, if anything."""
+    info = await stream_info(client, stream.name)
+    last = last_sequence(path)
+    if info is not None and (_is(_PLACEHOLDER, info["config"]) or (last and not info["state"]["last_seq"])):
+        await ask_jetstream(client, f"STREAM.DELETE.{stream.name}", {})
+        info = None
+    if info is None and last is None:
+        await create_again(client, stream)
+        return f"stream {stream.name} is empty: its server stopped before it had a backup" if stream.last else ""
+    if info is None:
+        await restore(client, {**stream.config, "num_replicas": 1}, path)
+    elif _is(_HELD, info["config"]):
+        await ask_jetstream(client, f"STREAM.UPDATE.{stream.name}", stream.config)
+    elif info["state"]["last_seq"] < (last or 0):
+        return f"a client created stream {stream.name} again before it was restored. Its backup is {path}"
+    for each in stream.consumers:
+        if each.is_durable:
+            await _pause(client, stream.name, each.name, each.config.get("pause_until"))
+    return ""
+
+
+async def create_again(client: Client, stream: StreamRecord) -> None:
+    """Create an empty stream with its durable consumers, unless a client has done so."""
+    if await stream_info(client, stream.name) is None:
+        config = {**stream.config, "num_replicas": 1}
+        await ask_jetstream(client, f"STREAM.CREATE.{stream.name}", {**config, "sealed": False})
+        if config.get("sealed"):
+            await ask_jetstream(client, f"STREAM.UPDATE.{stream.name}", config)
+    await create_consumers(client, stream)
+
+
+async def create_consumers(client: Client, stream: StreamRecord) -> None:
+    """Create the durable consumers that ended with their server."""
+    for each in stream.consumers:
+        if each.is_durable and not (stream.is_file and each.is_kept):
+            subject = f"{stream.name}.{each.name}"
+            try:
+                await ask_jetstream(client, f"CONSUMER.INFO.{subject}", {})
+            except AdoptionFailed:
+                config = {**each.config, "num_replicas": min(1, each.config.get("num_replicas", 0))}
+                body = {"stream_name": stream.name, "config": config}
+                await ask_jetstream(client, f"CONSUMER.DURABLE.CREATE.{subject}", body)
+
+
+async def _pause(client: Client, stream: str, consumer: str, until: str | None) -> None:
+    try:
+        await ask_jetstream(client, f"CONSUMER.PAUSE.{stream}.{consumer}", {"pause_until": until})
+    except AdoptionFailed as error:
+        if error.code != 10014:  # noqa: PLR2004 - a client deleted the consumer
+            raise
+
+
+async def stream_info(client: Client, stream: str) -> dict[str, Any] | None:
+    """Return STREAM.INFO; ``None`` if there is no such stream."""
+    try:
+        return await ask_jetstream(client, f"STREAM.INFO.{stream}", {})
+    except AdoptionFailed as error:
+        if error.code == _NOT_FOUND:
+            return None
+        raise

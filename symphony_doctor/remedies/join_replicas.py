@@ -1,0 +1,181 @@
+"""The last step of a join: each stream gets its replicas if there is room, and the ledger compares all of them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+from nats.aio.client import Client
+
+from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
+from symphony_doctor.remedies import scaling
+from symphony_doctor.remedies.adoption import StreamRecord
+from symphony_doctor.remedies.connection import Connection
+from symphony_doctor.remedies.join_memory import stream_info
+from symphony_doctor.remedies.join_record import JoinRecord
+from symphony_doctor.remedies.join_site import Site, Tell, together, with_own_data
+from symphony_doctor.remedies.ledger import Ledger, Servers, take_record
+from symphony_doctor.safety.ledger import Record, StreamCopy
+from symphony_doctor.safety.preflight import Change, Room, preflight
+
+_PATIENCE: Final = 30.0
+"""Seconds in which the meta leader learns how much room the new nodes have."""
+
+_ANSWER: Final = 10.0
+_REPORT: Final = 10.0
+"""Seconds between two lines of progress."""
+
+ReadRoom = Callable[[], Awaitable[Room]]
+"""Looks at the cluster as it is now."""
+
+
+def without_room(room: Room, streams: Iterable[StreamRecord], replicas: int) -> dict[tuple[str, str], str]:
+    """Return the streams that cannot get so many replicas, each with what it needs. Symphony's own come first."""
+    ordered = sorted(streams, key=lambda each: each.name not in SYSTEM_BUCKETS)
+    found = {
+        each.key: "The stream is newer than the check for room" for each in ordered if each.key not in room.streams
+    }
+    uses = (room.streams[each.key] for each in ordered if each.key not in found)
+    changes = (Change(each, max(replicas, each.replicas)) for each in uses)
+    for each in preflight(room, (each for each in changes if len(each.stream.nodes) < each.replicas)):
+        if not each.fits:
+            found[each.change.stream.account, each.change.stream.name] = each.reason
+    return found
+
+
+def recorded(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[StreamCopy, ...]:
+    """Return what must be left of streams after their servers restarted, or after a node was replaced."""
+    found = []
+    for each in streams:
+        is_carried = each.key in record.carried
+        if each.name not in record.confirmed and (each.is_file or is_carried or record.grows):
+            copy = each.as_copy()
+            # a restored stream is a new one to its server
+            consumers = tuple(replace(it, created="") for it in copy.consumers)
+            found.append(replace(copy, created="", consumers=consumers) if is_carried else copy)
+    return tuple(found)
+
+
+def ledger_of(client: Client, system: Client, servers: int, tell: Tell) -> Ledger:
+    """Return the ledger of an account. What is gone was deleted by a client: the cluster knows all streams."""
+    return Ledger(
+        Connection(client, _ANSWER),
+        Servers(Connection(system, _ANSWER, _ANSWER), servers),
+        allows_deletion=True,
+        tell=lambda text: tell(text[:1].upper() + text[1:]),
+    )
+
+
+async def present(client: Client, streams: Sequence[StreamRecord]) -> list[str]:
+    """Return the names of the streams that no client has deleted."""
+    infos = await asyncio.gather(*(stream_info(client, each.name) for each in streams))
+    return [each.name for each, info in zip(streams, infos, strict=True) if info is not None]
+
+
+class Replication:
+    """Scales the streams of a cluster. ``limited`` are those that keep too few replicas, by the reason."""
+
+    def __init__(self, site: Site, room: ReadRoom) -> None:
+        self._site = site
+        self._room = room
+        self._turns = asyncio.Semaphore(scaling.AT_ONCE)
+        self._failed = False
+        self.limited: dict[str, list[str]] = {}
+
+    async def run(self, system: Client) -> list[str]:
+        """Return a sentence for each difference that is left."""
+        site = self._site
+        found = await self._scale_all(system)
+        if self._failed:
+            # a server of 2.10 sometimes takes no part in any stream after its start
+            late = {name for each in await site.all_streams(system) for name in each.late}
+            for node in site.others:
+                if node.name in late and not node.is_member and await site.may_restart(system, node):
+                    await site.restart((node,), "its replicas are late")
+                    await site.members(system)
+                    return await self._scale_all(system)
+        return found
+
+    async def _scale_all(self, system: Client) -> list[str]:
+        site, wanted = self._site, replicas_wanted(len(self._site.nodes))
+        self.limited.clear()
+        site.tell(f"Scaling each stream to {wanted} replicas")
+        # clients create streams meanwhile, too
+        now = await site.all_streams(system)
+        before = {each.key: each for each in site.record.streams}
+        streams = with_own_data(now)
+        refused = without_room(await self._room(), streams, wanted)
+        progress = _Progress(len(streams), site.tell)
+        found: list[str] = []
+
+        async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+            account, ledger = own[0].account, ledger_of(client, system, len(site.nodes), site.tell)
+            record = await take_record(ledger.account, account, await present(client, own), servers=ledger.servers)
+            replicas = {each.name: each.config["num_replicas"] for each in record.streams}
+
+            async def one(name: str) -> None:
+                if reason := refused.get((account, name)) or await self._scale(ledger, name, replicas, wanted):
+                    self.limited.setdefault(reason, []).append(name)
+                progress.advance()
+
+            await together(map(one, list(replicas)))
+            differences = await ledger.verify(record, replicas)
+            names = replicas.keys() - {each.stream for each in differences}
+            earlier = recorded(site.record, (before[account, name] for name in names if (account, name) in before))
+            differences += await ledger.compare(Record(account, earlier, record.full), replicas)
+            found.extend(dict.fromkeys(f"account {account}: {each.text}" for each in differences))
+
+        def skipped(own: Collection[StreamRecord]) -> None:
+            for each in own:
+                self.limited.setdefault(f"No credentials for account {each.account}", []).append(each.name)
+
+        await site.in_accounts(system, streams, work, len(site.nodes), skipped=skipped)
+        return [*found, *vanished(site.record, {each.key for each in now})]
+
+    async def _scale(self, ledger: Ledger, stream: str, replicas: dict[str, int], wanted: int) -> str:
+        """Scale a stream and note the ``replicas`` that it is configured with; return why they are too few."""
+        async with self._turns:
+            try:
+                await scaling.scale(ledger.account, stream, max(wanted, replicas[stream]), patience=_PATIENCE)
+            except RepairRefused as error:
+                return str(error)
+            except (RepairFailed, RepairUncertain) as error:
+                self._failed = True
+                with suppress(RepairFailed):
+                    replicas[stream] = (await scaling.read_info(ledger.account, stream))["config"]["num_replicas"]
+                return str(error)
+        replicas[stream] = max(wanted, replicas[stream])
+        return ""
+
+
+def vanished(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:
+    """Name the recorded streams that no server has."""
+    return [
+        f"account {each.account}: stream {each.name} is missing, unless a client deleted it"
+        for each in record.streams
+        if each.is_file and each.key not in now and each.name not in record.confirmed
+    ]
+
+
+class _Progress:
+    """Tells every ten seconds how many streams are done, and how long the others will take."""
+
+    def __init__(self, total: int, tell: Tell) -> None:
+        self._total = total
+        self._tell = tell
+        self._done = 0
+        self._since = self._told = time.monotonic()
+
+    def advance(self) -> None:
+        """Count one stream."""
+        self._done += 1
+        now = time.monotonic()
+        if now - self._told >= _REPORT:
+            self._told = now
+            left = (now - self._since) / self._done * (self._total - self._done)
+            self._tell(f"{self._done} of {self._total} streams, about {left:.0f} s left")

@@ -1,0 +1,371 @@
+"""The nodes of a join: their services, their servers, the users of their accounts, and the record of what was done."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+import nats.errors
+from msgspec import Struct
+from nats.aio.client import Client
+
+from symphony_doctor.errors import DoctorError
+from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.command import confirmation
+from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.remedies.account_logins import AccountLogins
+from symphony_doctor.remedies.adoption import ServerState, StreamRecord, ask_jetstream, read_all_streams, read_state
+from symphony_doctor.remedies.join_configuration import NodeFiles, PlannedNode
+from symphony_doctor.remedies.join_memory import bring_back, carry_out, hold, obstacle, restart_losses, volatile
+from symphony_doctor.remedies.join_record import JoinRecord, Kept, Phase, RecordFile
+from symphony_doctor.remedies.step_io import Endpoint, connect
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.nats.credentials import Credentials, Tls
+from symphony_doctor.sources.nats.info import greet
+
+_POLL: Final = 0.5
+_ANSWERS: Final = 60.0
+_RESTART: Final = 45.0
+_AT_ONCE: Final = 8
+"""Accounts that are worked on at the same time."""
+
+_PART: Final = 256
+"""Streams that one user works on."""
+
+Tell = Callable[[str], None]
+Work = Callable[[Client, Sequence[StreamRecord]], Awaitable[None]]
+"""What is done with some streams of an account, as one of its users"""
+
+Skipped = Callable[[Sequence[StreamRecord]], None]
+
+
+class JoinFailed(DoctorError):  # noqa: N818 - named by what it is
+    """The join stopped; the message says at what, and where the data is. The same command continues it."""
+
+    exit_code = 1
+
+
+class JoinAccess(Struct, frozen=True):
+    """Credentials: those of the system account, and those of accounts that own streams."""
+
+    system: Credentials
+    given: Mapping[str, Credentials]
+    tls: Tls
+    makes_keys: bool
+    seconds: float = 5.0
+
+    @property
+    def login(self) -> Credentials:
+        """Return the user of the system account."""
+        return self.system
+
+
+async def find_endpoint(client: str, access: JoinAccess) -> tuple[Endpoint, str] | Missing:
+    """Return how to connect to a client port, ``host:port``, and the name of the server there."""
+    host, _, port = client.rpartition(":")
+    found = (await greet(host.strip("[]"), int(port), Deadline.after(access.seconds))).greeting
+    if isinstance(found, Missing):
+        return found
+    tls = access.tls.context(client) if found.value.tls_required else None
+    return Endpoint(client, tls, found.value.tls_first), found.value.server_name
+
+
+class Site:
+    """What the steps of a join and of its undo work with. ``nodes`` begin with the primary."""
+
+    def __init__(
+        self, nodes: Sequence[PlannedNode], record: JoinRecord, file: RecordFile, access: JoinAccess | None, tell: Tell
+    ) -> None:
+        self.nodes = tuple(nodes)
+        self.primary = self.nodes[0]
+        self.others = self.nodes[1:]
+        self.record = record
+        self.file = file
+        self._access = access
+        self.tell = tell
+        self._runs: dict[str, bool] = {}
+        self._endpoint = Endpoint(self.primary.client)
+        self.server_name = self.primary.name
+        """the name under which the primary's server runs now"""
+        symphony = (self.primary.before.symphony or b"").decode("utf-8", "replace")
+        self.logins = AccountLogins(
+            access.given if access else {},
+            symphony,
+            makes_keys=access is not None and access.makes_keys,
+            note=self._note_key,
+        )
+
+    @property
+    def access(self) -> JoinAccess:
+        """Return the credentials; only a join that writes files and nothing else has none."""
+        if self._access is None:
+            raise JoinFailed("system-account credentials are missing")
+        return self._access
+
+    # --- the record --------------------------------------------------------------------------------------------------
+
+    def save(self) -> None:
+        """Write the record."""
+        self.file.save(self.record)
+
+    def complete(self, phase: Phase) -> None:
+        """Record that a phase is complete."""
+        self.record.phase = phase
+        self.save()
+
+    def _note_key(self, account: str, public: str) -> None:
+        self.record.keys.setdefault(account, []).append(public)
+        self.save()
+
+    async def note(self, at: int, path: str, kept: str) -> None:
+        """Record what is about to be replaced; how it was before the first attempt counts."""
+        if not self.record.is_noted(at, path):
+            is_new = not await self.nodes[at].shell.exists(path)
+            self.record.kept.append(Kept(at, path, kept, is_new))
+            self.save()
+
+    def kept(self, path: str) -> str:
+        """Return where something is kept: in a folder beside it, which no search for stores looks into."""
+        folder, _, name = path.rpartition("/")
+        return f"{folder}/before-join-{self.record.mark}/{name}"
+
+    def kept_storage(self, node: NodeFiles) -> str:
+        """Return where the storage of a node is kept: on the same disk."""
+        return f"{node.store}/before-join-{self.record.mark}/storage"
+
+    # --- services ----------------------------------------------------------------------------------------------------
+
+    async def stop(self, nodes: Iterable[PlannedNode]) -> None:
+        """Stop nodes, one after the other."""
+        await self._control(nodes, runs=False)
+
+    async def start(self, nodes: Iterable[PlannedNode]) -> None:
+        """Start nodes, one after the other."""
+        await self._control(nodes, runs=True)
+
+    async def _control(self, nodes: Iterable[PlannedNode], *, runs: bool) -> None:
+        for node in nodes:
+            # after a failure it is unknown whether the node runs
+            if self._runs.pop(node.name, None) is not runs:
+                self.tell(f"{'Starting' if runs else 'Stopping'} {node.name}")
+                await node.shell.control("start" if runs else "stop")
+            self._runs[node.name] = runs
+
+    async def restart(self, nodes: Sequence[PlannedNode], why: str) -> None:
+        """Restart nodes whose server does not do its part: on a busy machine, routes can miss subscriptions."""
+        self.tell(f"Restarting {', '.join(each.name for each in nodes)}, because {why}")
+        await self.stop(nodes)
+        await self.start(nodes)
+
+    # --- servers -----------------------------------------------------------------------------------------------------
+
+    async def is_up(self) -> bool:
+        """Tell whether the primary accepts clients; without credentials it counts as down."""
+        found = await find_endpoint(self.primary.client, self._access) if self._access is not None else None
+        return isinstance(found, tuple)
+
+    @asynccontextmanager
+    async def system(self) -> AsyncIterator[Client]:
+        """Connect to the primary as a user of the system account; wait while it starts."""
+        until = time.monotonic() + _ANSWERS
+        while isinstance(found := await find_endpoint(self.primary.client, self.access), Missing):
+            if time.monotonic() > until:
+                raise JoinFailed(f"{self.primary.name} does not respond: {found.why}")
+            await asyncio.sleep(_POLL)
+        # a single instance can have no name yet
+        self._endpoint, self.server_name = found
+        try:
+            async with connect([self._endpoint], self.access.login, self.access.seconds) as client:
+                yield client
+        except (RepairFailed, RepairRefused, RepairUncertain, nats.errors.Error) as error:
+            raise JoinFailed(f"{self.primary.name}: {error}") from None
+
+    async def state(self, system: Client) -> ServerState:
+        """Return what the primary reports of itself."""
+        until = time.monotonic() + _ANSWERS
+        while (state := await read_state(system, self.server_name)) is None:
+            if time.monotonic() > until:
+                raise JoinFailed(f"{self.primary.name} does not respond to requests of the system account")
+            await asyncio.sleep(_POLL)
+        return state
+
+    async def leader(self, system: Client) -> ServerState | None:
+        """Return what the meta leader reports of itself, if there is one."""
+        name = (await self.state(system)).leader
+        return await read_state(system, name) if name else None
+
+    async def members(self, system: Client, wanted: Iterable[str] = ()) -> None:
+        """Wait until all nodes, or the ``wanted``, are current in the meta group; restart a new one that is late."""
+        begin, restarted = time.monotonic(), False
+        names = {*wanted} or {each.name for each in self.nodes}
+        while True:
+            leader = await self.leader(system)
+            missing = names - {leader.name, *leader.peers} if leader is not None else names
+            if not missing:
+                return
+            if time.monotonic() - begin > _RESTART and not restarted:
+                restarted = True
+                late = [each for each in self.others if each.name in missing and not each.is_member]
+                if late := [each for each in late if await self.may_restart(system, each)]:
+                    await self.restart(late, "the meta group does not have it yet")
+            if time.monotonic() - begin > 3 * _RESTART:
+                if leader is None:
+                    raise JoinFailed(f"no meta leader within {3 * _RESTART:g} s. Check the routes between the nodes")
+                raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing))}. Check their logs")
+            await asyncio.sleep(_POLL)
+
+    async def may_restart(self, system: Client, node: PlannedNode) -> bool:
+        """Tell whether a node is known to hold nothing in memory that only it has."""
+        if await read_state(system, node.name) is None:
+            return self.record.grows or self.record.phase is Phase.PREPARED
+        own = await read_all_streams(system, (node.name,))
+        return not any(each.last and each.config["num_replicas"] == 1 for each in volatile(own))
+
+    async def remove(self, system: Client, name: str) -> None:
+        """Remove a node that is down from the meta group, which gives its replicas to other nodes."""
+        self.tell(f"Removing {name} from the cluster")
+        until = time.monotonic() + _ANSWERS
+        while True:
+            leader = await self.leader(system)
+            if leader is not None and name not in leader.peers:
+                break
+            if time.monotonic() > until:
+                raise JoinFailed(
+                    f"cannot remove {name}: it is up, or the meta group has no leader. Stop it and run the same "
+                    "command again"
+                )
+            await asyncio.sleep(_POLL)
+        if peer_id(name) in leader.ids or leader.size > len(self.nodes):
+            await ask_jetstream(system, "SERVER.REMOVE", {"peer_id": peer_id(name)})
+
+    async def all_streams(self, system: Client) -> tuple[StreamRecord, ...]:
+        """Return the streams of all nodes."""
+        return await read_all_streams(system, [each.name for each in self.nodes])
+
+    # --- accounts ----------------------------------------------------------------------------------------------------
+
+    async def blocked_accounts(self, system: Client, streams: Sequence[StreamRecord]) -> tuple[str, ...]:
+        """Return the accounts with data of which there is no user, and no way to make one."""
+        accounts = dict.fromkeys(each.account for each in with_own_data(streams))
+        return tuple([each for each in accounts if not await self.logins.can_enter(system, each)])
+
+    async def enter_accounts(self) -> None:
+        """Log in to every account once, before anything stops. Raises ``JoinFailed`` where a server refuses."""
+        async with self.system() as system:
+            servers = len(self.record.members) or 1
+            state = await self.state(system)
+            answers = bool(state.leader) or not state.is_clustered
+
+            async def work(client: Client, _: Sequence[StreamRecord]) -> None:
+                if answers:
+                    await ask_jetstream(client, "INFO", {})
+
+            try:
+                await self.in_accounts(system, with_own_data(self.record.streams), work, servers)
+            except BaseException:
+                await self.remove_keys(system, servers)
+                raise
+
+    async def in_accounts(
+        self,
+        system: Client,
+        streams: Iterable[StreamRecord],
+        work: Work,
+        servers: int,
+        *,
+        skipped: Skipped | None = None,
+    ) -> None:
+        """Do work in each account that owns some of the streams, as a user of that account.
+
+        An account without credentials is an error, unless its streams may be ``skipped``.
+        """
+        by_account: dict[str, list[StreamRecord]] = {}
+        for each in streams:
+            by_account.setdefault(each.account, []).append(each)
+        turns = asyncio.Semaphore(_AT_ONCE)
+
+        async def one(account: str, own: list[StreamRecord]) -> None:
+            async with turns:
+                # a temporary user expires
+                for part in (own[start : start + _PART] for start in range(0, len(own), _PART)):
+                    if (login := await self.logins.log_in(system, account, servers)) is None:
+                        if skipped is None:
+                            raise JoinFailed(f"no credentials for account {account}. Use --repair-creds FILE")
+                        skipped(part)
+                        continue
+                    try:
+                        async with connect([self._endpoint], login, self.access.seconds) as client:
+                            await work(client, part)
+                    except (RepairFailed, RepairRefused, RepairUncertain) as error:
+                        raise JoinFailed(f"account {account}: {error}") from None
+
+        await together(one(account, own) for account, own in by_account.items())
+
+    async def remove_keys(self, system: Client, servers: int) -> None:
+        """Remove the temporary signing keys from all accounts."""
+        for account, keys in list(self.record.keys.items()):
+            for key in keys:
+                await self.logins.remove_key(system, account, key, servers)
+            del self.record.keys[account]
+            self.file.save(self.record)
+
+    # --- streams in memory -------------------------------------------------------------------------------------------
+
+    async def carry_out(self, system: Client, cluster: str, servers: int) -> None:
+        """Hold and back up the recorded streams in memory, before their servers stop.
+
+        Raises ``JoinFailed`` if something would be lost that was not confirmed.
+        """
+        state, streams = await self.state(system), self.record.streams
+        for loss in restart_losses(streams, state, cluster):
+            if loss.name not in self.record.confirmed:
+                raise JoinFailed(f"{loss.sentence}. To confirm that, use {confirmation(loss.name)}")
+        carried = [each for each in volatile(streams) if not obstacle(each, state, cluster)]
+        self.record.carried, self.record.is_held = tuple(each.key for each in carried), bool(carried)
+        self.save()
+
+        async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+            await hold(client, own)
+            for each in own:
+                await carry_out(client, each, self.file.backup(self.record, each))
+
+        if carried:
+            self.tell(f"Backing up {len(carried)} streams in memory")
+            await self.in_accounts(system, carried, work, servers)
+
+    async def bring_back(self, system: Client, servers: int) -> None:
+        """Let the streams work again that ``carry_out`` has held."""
+        keys = set(self.record.carried)
+        # a mirror needs its origin
+        carried = sorted((each for each in self.record.streams if each.key in keys), key=lambda each: each.is_mirror)
+
+        async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+            for each in own:
+                lost = await bring_back(client, each, self.file.backup(self.record, each))
+                if lost and lost not in self.record.lost:
+                    self.record.lost.append(lost)
+
+        if self.record.is_held:
+            self.tell(f"Restoring {len(carried)} streams in memory")
+            await self.in_accounts(system, carried, work, servers)
+            self.record.is_held = False
+            self.save()
+
+
+def with_own_data(streams: Sequence[StreamRecord]) -> list[StreamRecord]:
+    """Return all streams but the mirrors in memory that fill up again from their origins."""
+    return [*(each for each in streams if each.is_file), *volatile(streams)]
+
+
+async def together(works: Iterable[Coroutine[None, None, None]]) -> None:
+    """Run coroutines at the same time. The first error cancels the others, and is raised."""
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for each in works:
+                tasks.create_task(each)
+    except BaseExceptionGroup as errors:
+        raise errors.exceptions[0] from None

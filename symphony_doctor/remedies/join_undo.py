@@ -1,0 +1,224 @@
+"""Takes a join back: the primary runs as before with all that is new, or a cluster gives up nodes without data."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+from nats.aio.client import Client
+
+from symphony_doctor.model.action import RepairFailed
+from symphony_doctor.remedies import scaling
+from symphony_doctor.remedies.adoption import StreamRecord, ask_jetstream, read_all_streams, read_state, read_streams
+from symphony_doctor.remedies.join_memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
+from symphony_doctor.remedies.join_record import Phase
+from symphony_doctor.remedies.join_replicas import ReadRoom, ledger_of, present, recorded, vanished, without_room
+from symphony_doctor.remedies.join_site import JoinFailed, Site, together, with_own_data
+from symphony_doctor.remedies.join_state import read_metafiles, restore_missing
+from symphony_doctor.remedies.ledger import Ledger, take_record
+from symphony_doctor.safety.ledger import Record
+
+REMOVAL: Final = "To remove a node, follow docs/removing-a-node.md"
+
+_ROUNDS: Final = 3
+"""Attempts to stop the other nodes before a client creates a stream on them."""
+
+_POLL: Final = 0.5
+_MOVED: Final = 60.0
+
+
+async def losses_of_undo(site: Site) -> list[NamedLoss]:
+    """Return what the restart of the primary as a single instance destroys."""
+    if not await site.is_up():
+        return []
+    async with site.system() as system:
+        state = await site.state(system)
+        return list(restart_losses(await _served(site, system), state, "")) if state.is_clustered else []
+
+
+async def _served(site: Site, system: Client) -> tuple[StreamRecord, ...]:
+    """Return the streams of the nodes that respond."""
+    names = [site.server_name, *(each.name for each in site.others)]
+    states = await asyncio.gather(*(read_state(system, name) for name in names))
+    return await read_all_streams(system, [each.name for each in states if each is not None])
+
+
+async def stop_unused_nodes(site: Site) -> bool:
+    """Stop the other nodes if the primary's disk and the backups have all data; tell whether they do."""
+    if site.record.phase in {Phase.ADOPTED, Phase.STARTED, Phase.REPLICATED, Phase.COMPLETE}:
+        return False
+    if site.record.phase is Phase.PREPARED:
+        if await site.is_up():
+            async with site.system() as system:
+                if (await site.state(system)).leader and any(
+                    each.last for each in volatile(await _served(site, system))
+                ):
+                    return False
+        if await _on_other_disks(site):
+            return False
+    await site.stop(site.others)
+    return site.record.phase is not Phase.PREPARED or not await _on_other_disks(site)
+
+
+async def _on_other_disks(site: Site) -> set[str]:
+    found: set[str] = set()
+    for node in site.others:
+        found |= (await read_metafiles(node.shell, node.after.store, is_running=True)).keys()
+    return found
+
+
+async def withdraw(site: Site, room: ReadRoom) -> None:
+    """Move all streams to the primary, so that it can run by itself with all that is new, and stop the others."""
+    for _ in range(_ROUNDS):
+        await site.start(site.nodes)
+        async with site.system() as system:
+            await site.members(system)
+            await site.bring_back(system, len(site.nodes))
+            await _concentrate(site, system, room)
+            await site.carry_out(system, "", len(site.nodes))
+            await site.stop(site.others)
+            # without a quorum, no stream is created any more
+            own = await read_streams(system, site.primary.name)
+            on_disk = await read_metafiles(site.primary.shell, site.primary.before.store, is_running=True)
+        new = {path for path in await _on_other_disks(site) - on_disk.keys() if "/obs/" not in path}
+        if not new and all(each.config["num_replicas"] == 1 for each in own if each.is_file):
+            site.complete(Phase.WITHDRAWN)
+            return
+    await site.start(site.nodes)
+    async with site.system() as system:
+        await site.members(system)
+        await site.bring_back(system, len(site.nodes))
+    raise JoinFailed("clients keep creating streams in the cluster. Stop these clients during the undo")
+
+
+async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
+    """Leave one replica of each stream with data, on the primary, and record the streams."""
+    name, count = site.primary.name, len(site.nodes)
+    every = await site.all_streams(system)
+    if blocked := await site.blocked_accounts(system, every):
+        raise JoinFailed(f"no credentials for account {blocked[0]}. Use --repair-creds FILE or --temporary-keys")
+    streams = with_own_data(every)
+    away = [each for each in streams if name not in each.copies]
+    for (_, stream), reason in without_room(await room(), away, count).items():
+        raise JoinFailed(f"stream {stream} is not on {name}, and cannot get a replica there. {reason}")
+    site.tell(f"Moving {len(streams)} streams to {name} alone")
+    turns = asyncio.Semaphore(scaling.AT_ONCE)
+
+    async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+        ledger = ledger_of(client, system, count, site.tell)
+        names = await present(client, own)
+
+        async def spread(stream: StreamRecord) -> None:
+            async with turns:
+                await scaling.finish(ledger.account, stream.name)
+                if name not in stream.copies:
+                    await scaling.scale(ledger.account, stream.name, count)
+                await _follow_stream(client, stream)
+                if not await scaling.lead(ledger.account, name, stream.name):
+                    raise RepairFailed(f"{name} does not become the leader of stream {stream.name}")
+
+        async def shrink(stream: str) -> None:
+            async with turns:
+                await scaling.lead(ledger.account, name, stream)
+                await scaling.scale(ledger.account, stream, 1, only_on=name)
+
+        await together(spread(each) for each in own if each.name in names)
+        # the other copies are given up only if the primary's has all their messages
+        record = await take_record(ledger.account, own[0].account, names, servers=ledger.servers)
+        await _must_agree(ledger, record, ())
+        await together(map(shrink, names))
+        await _must_agree(ledger, record, names)
+
+    await site.in_accounts(system, streams, work, count)
+    site.record.streams, site.record.carried = await _moved(site, system, {each.key for each in streams}), ()
+
+
+async def _moved(site: Site, system: Client, keys: Collection[tuple[str, str]]) -> tuple[StreamRecord, ...]:
+    """Wait until only the primary has these streams and their consumers, and return all streams."""
+    name, until = site.primary.name, time.monotonic() + _MOVED
+    while True:
+        every = await site.all_streams(system)
+        elsewhere = [each.name for each in every if each.key in keys and _holders(each) != {name}]
+        if not elsewhere:
+            return every
+        if time.monotonic() > until:
+            raise JoinFailed(f"{len(elsewhere)} streams are not on {name} alone, such as {elsewhere[0]}")
+        await asyncio.sleep(_POLL)
+
+
+def _holders(stream: StreamRecord) -> set[str]:
+    return {*stream.copies, *(server for each in stream.consumers if each.is_durable for server in each.copies)}
+
+
+async def _follow_stream(client: Client, stream: StreamRecord) -> None:
+    """Let consumers that name several replicas have those of their stream: a single instance does not load them."""
+    for each in stream.consumers:
+        if each.is_durable and each.config.get("num_replicas", 0) > 1:
+            body = {"stream_name": stream.name, "config": {**each.config, "num_replicas": 0}}
+            await ask_jetstream(client, f"CONSUMER.DURABLE.CREATE.{stream.name}.{each.name}", body)
+
+
+async def _must_agree(ledger: Ledger, record: Record, single: Iterable[str]) -> None:
+    for each in await ledger.compare(record, dict.fromkeys(single, 1)):
+        raise RepairFailed(each.text)
+
+
+async def release(site: Site) -> None:
+    """Stop new nodes of a cluster that has no data on them yet, and remove them from its meta group."""
+    new = [each for each in site.others if not each.is_member]
+    async with site.system() as system:
+        leader = await site.leader(system)
+        if leader is None:
+            raise JoinFailed("the meta group has no leader. Start all nodes that were in the cluster")
+        present = [each for each in new if each.name in leader.peers]
+        for node in present:
+            if streams := await read_streams(system, node.name):
+                raise JoinFailed(f"{node.name} has {len(streams)} streams of the cluster already. {REMOVAL}")
+        await site.stop(new)
+        for node in present:
+            await site.remove(system, node.name)
+        await site.remove_keys(system, len(site.nodes) - len(new))
+
+
+async def stop_clustered_primary(site: Site) -> None:
+    """Stop the primary unless it has run as before all the time, and give it back what a cluster deleted."""
+    record, primary = site.record, site.primary
+    if await site.is_up():
+        async with site.system() as system:
+            if record.phase is Phase.RECORDED or not (await site.state(system)).is_clustered:
+                return
+    await site.stop((primary,))
+    if record.saved and record.phase is not Phase.WITHDRAWN:
+        restored = await restore_missing(primary.shell, record.saved, primary.before.store)
+        if streams := [path for path in restored if "/obs/" not in path]:
+            site.tell(f"Restored {len(streams)} streams from {record.saved}")
+
+
+async def leave(site: Site) -> None:
+    """Complete an undo on the primary alone: bring back what was in memory, compare, and remove temporary keys."""
+    record = site.record
+    async with site.system() as system:
+        # without a quorum, the JetStream API does not respond
+        is_alone = not (await site.state(system)).is_clustered
+        if is_alone:
+            await site.bring_back(system, 1)
+
+        async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+            for each in own:
+                if each.key in served or not each.is_file:
+                    await (create_consumers if each.is_file else create_again)(client, each)
+            kept = [each for each in own if each.key in served]
+            ledger = ledger_of(client, system, 1, site.tell)
+            before = Record(own[0].account, recorded(record, kept), (await take_record(ledger.account, "", ())).full)
+            found = await ledger.compare(before, {each.name: 1 for each in kept})
+            record.lost += [f"account {own[0].account}: {each.text}" for each in found]
+
+        served = {each.key for each in await read_streams(system, site.server_name)}
+        if is_alone:
+            await site.in_accounts(system, record.streams, work, 1, skipped=lambda _: None)
+        record.lost += vanished(record, served)
+        await site.remove_keys(system, 1)
+    if not record.lost:
+        site.file.remove_backups(record)
