@@ -36,7 +36,7 @@ def _fix(ctx: click.Context, /, saved: Path | None, **options: Any) -> int | Non
     Examples:
       symphony-doctor fix --node /opt/symphony --creds system.creds --dry-run
       symphony-doctor fix log
-      symphony-doctor fix undo 0f7656-1
+      symphony-doctor fix undo 0f7656
     """  # noqa: D301 - \b keeps click from joining lines
     if ctx.invoked_subcommand is not None:
         return None
@@ -86,8 +86,8 @@ def log(journal: Path | None) -> None:
 
 
 def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click hands them over
-    """Undo STEP, or the last step that can be undone. `fix log` lists all steps."""
-    from symphony_doctor.remedies.history import choose_step_to_undo, history
+    """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps."""
+    from symphony_doctor.remedies.history import choose_steps_to_undo, history, plan_of
     from symphony_doctor.remedies.journal import default_directory
     from symphony_doctor.workflows.repair import all_actions, open_journal, undo
     from symphony_doctor.workflows.rules import providers
@@ -96,11 +96,22 @@ def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click 
     journal = open_journal(options["journal"] or default_directory(os.environ), known)
     actions = all_actions(providers(()), lambda text: click.echo(text, err=True))
     final = frozenset(name for name, action in actions.items() if action.undo is None)
-    past = choose_step_to_undo(history(journal.entries()), step, final)
+    steps = choose_steps_to_undo(history(journal.entries()), step, final)
+    if len(steps) > 1:
+        for each in steps:
+            if each.last.action in final:
+                reason = actions[each.last.action].why_no_undo
+                click.echo(printable(f"{each.last.step} stays, {each.last.title}: {reason}"))
+        steps = [each for each in steps if each.last.action not in final]
     if not options["yes"]:
+        last = steps[0].last
+        what = f"{last.step}, {last.title}" if len(steps) == 1 else f"{len(steps)} steps of plan {plan_of(last.step)}"
+        if len(steps) > 1:
+            for each in steps:
+                click.echo(printable(f"{each.last.step} {each.last.title}"), err=True)
         if not sys.stdin.isatty():
-            raise NotUndone(f"not a terminal; use --yes to undo {past.last.step}, {past.last.title}")
-        if not confirm(f"Undo {past.last.step}, {past.last.title}?"):
+            raise NotUndone(f"not a terminal; use --yes to undo {what}")
+        if not confirm(f"Undo {what}?"):
             raise click.Abort
     repair_options = read_repair_options(
         dry_run=False,
@@ -113,12 +124,11 @@ def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click 
         services=options["services"],
         temporary_keys=options["temporary_keys"],
     )
-    number = f"undo-{past.last.step}-{secrets.token_hex(2)}"
 
     def request() -> Request:
         return request_of(**{name: options[name] for name in EVIDENCE}, load_balancers=(), logs=(), bundles=())
 
-    click.echo(printable(run_interruptible(undo(past, journal, repair_options, request, known, number, os.environ))))
+    run_interruptible(undo(steps, journal, repair_options, request, known, os.environ, click.echo))
 
 
 command.add_command(

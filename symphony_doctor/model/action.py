@@ -186,3 +186,5 @@ class Action(Struct, frozen=True):
     repairs_identity: bool = False
     """it is done while the identities of the nodes differ, when nothing else is"""
     origin: str = ""
+    scales: bool = False
+    """its steps give ``stream`` of ``account`` the number ``replicas``: the preflight and the ledger apply to them"""

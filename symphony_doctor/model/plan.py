@@ -45,6 +45,7 @@ class Verdict(StrEnum):
     WRITTEN = "restart pending"
     NOT_FIXED = "not fixed"
     WORSE = "made worse"
+    ROLLED_BACK = "rolled back"
     REFUSED = "refused"
     FAILED = "failed"
     NOT_NEEDED = "no longer needed"
@@ -58,12 +59,13 @@ class Verdict(StrEnum):
     @property
     def is_failure(self) -> bool:
         """Tell whether the step was not made, or did not help."""
-        return self in {Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED, Verdict.WORSE}
+        return self in {Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED, Verdict.WORSE, Verdict.ROLLED_BACK}
 
 
 class Outcome(Struct, frozen=True):
-    """A step, its verdict, and a sentence on it."""
+    """A step, its verdict, and a sentence on it. ``differences`` are those of the ledger that are still there."""
 
     planned: PlannedStep
     verdict: Verdict
     words: str
+    differences: tuple[str, ...] = ()

@@ -163,6 +163,8 @@ class Report(Struct, frozen=True):
     """how the state of the servers was obtained, with the names of accounts in place of their keys"""
     next_command: tuple[str, ...] = ()
     """the arguments of the command that would see what this run could not"""
+    differences: tuple[str, ...] = ()
+    """what differs from the state before a repair, in a sentence each: no check can see that afterwards"""
 
     @property
     def applicable(self) -> tuple[CheckResult, ...]:
@@ -184,7 +186,7 @@ class Report(Struct, frozen=True):
             all(result.status is Status.SKIPPED for result in self.results)
             or (bool(self.nodes) and not any(node.sources for node in self.nodes))
         )
-        return nothing or bool(self.unseen) or any(result.unproven for result in self.results)
+        return nothing or bool(self.unseen or self.differences) or any(result.unproven for result in self.results)
 
     @property
     def is_partial(self) -> bool:

@@ -7,8 +7,9 @@ evidence, and a step that comes out otherwise is refused.
 from __future__ import annotations
 
 import asyncio
+import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
@@ -33,14 +34,19 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.prediction import Prediction
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.access import RepairAccess, log_in
+from symphony_doctor.remedies.access import LIFETIME, RepairAccess, log_in
 from symphony_doctor.remedies.actions.procedure import PROCEDURE
+from symphony_doctor.model.keys import system_account
+from symphony_doctor.remedies import ledger
+from symphony_doctor.remedies.connection import Connection
+from symphony_doctor.remedies.scaling import AT_ONCE
+from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
 from symphony_doctor.remedies.journal import Entry, Journal
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell
-from symphony_doctor.remedies.plan import proposal, steps_of
+from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
 from symphony_doctor.remedies.remote_lock import locked_remotely
 from symphony_doctor.remedies.step_io import Endpoint, StepIO, connect
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
@@ -53,8 +59,14 @@ _PAUSE = 0.5
 _MOST = 100
 """Steps of one batch: a temporary user may log in for some minutes."""
 
-_AT_ONCE = 64
-"""Streams that are changed at the same time: most of the time goes by in elections. 128 are only a tenth faster."""
+_MOST_STREAMS = 1000
+"""Streams of one batch. Their user lasts longer, and each diagnosis in between reads all of them."""
+
+_SCALING_LASTS = 6 * 3600.0
+"""Seconds: a server closes the connection of a user that expires, and large streams are copied for hours."""
+
+_ALL_STREAMS = 30.0
+"""Seconds in which a server must list all streams of an account."""
 
 _ATTEMPTS = 2
 """Failures of one kind of repair after which no further one is tried."""
@@ -70,6 +82,14 @@ class Diagnosis(Struct, frozen=True):
     report: Report
 
 
+class Undone(Struct, frozen=True):
+    """The result of undoing one step, in a sentence."""
+
+    step: str
+    words: str
+    has_failed: bool = False
+
+
 Record = Callable[[Mapping[str, object]], None]
 
 
@@ -79,12 +99,22 @@ class _Made(Struct, frozen=True):
     planned: PlannedStep
     words: str
     has_failed: bool = False
+    audit: Audit | None = None
 
 
-def _judged(made: _Made, *, is_gone: bool, new: str) -> Outcome:
+def _judged(made: _Made, action: Action, *, is_gone: bool, new: str) -> Outcome:
     """Say what became of a step; ``new`` are errors that were not there before."""
+    audit = made.audit
+    if audit is not None and audit.is_rolled_back:
+        return Outcome(made.planned, Verdict.ROLLED_BACK, audit.words)
+    if audit is not None and audit.differences:
+        words = f"{made.words}; {audit.words}. {_way_back(made.planned, action)}"
+        return Outcome(made.planned, Verdict.WORSE, words, audit.differences)
+    if audit is not None and (is_gone or not made.has_failed):
+        made = replace(made, words=f"{made.words}; {audit.words}")
     if new:
-        return Outcome(made.planned, Verdict.WORSE, f"{made.words}; new findings: {new}")
+        words = f"{made.words}; new findings: {new}. {_way_back(made.planned, action)}"
+        return Outcome(made.planned, Verdict.WORSE, words)
     if is_gone:
         # a server that still runs with the former file is not repaired, whatever the file says
         is_pending = made.planned.step.waits and made.planned.step.afterwards
@@ -94,8 +124,17 @@ def _judged(made: _Made, *, is_gone: bool, new: str) -> Outcome:
     return Outcome(made.planned, Verdict.WRITTEN if made.planned.step.waits else Verdict.NOT_FIXED, made.words)
 
 
-def batches(steps: Iterable[PlannedStep]) -> list[list[PlannedStep]]:
-    """Put steps together that are verified at once: harmless ones of one action, one account and one cause."""
+def _way_back(planned: PlannedStep, action: Action) -> str:
+    if action.undo is None:
+        return f"The step cannot be rolled back: {action.why_no_undo}"
+    return f"To roll it back, run `symphony-doctor fix undo {planned.id}` with the same options for access"
+
+
+def batches(steps: Iterable[PlannedStep], scaling: Collection[str] = ()) -> list[list[PlannedStep]]:
+    """Put steps together that are verified at once: harmless ones of one action, one account and one cause.
+
+    ``scaling`` are the actions that scale streams.
+    """
     found: list[list[PlannedStep]] = []
     open_: dict[tuple[str, str | None, str | None], list[PlannedStep]] = {}
     for planned in steps:
@@ -103,7 +142,7 @@ def batches(steps: Iterable[PlannedStep]) -> list[list[PlannedStep]]:
         key = step.action, step.access.account if step.access else None, planned.cause
         can_wait = step.risk is Risk.SAFE and (step.access is not None or step.waits)
         batch = open_.get(key) if can_wait else None
-        if batch is None or len(batch) >= _MOST:
+        if batch is None or len(batch) >= (_MOST_STREAMS if step.action in scaling else _MOST):
             batch = []
             found.append(batch)
             if can_wait:
@@ -128,6 +167,14 @@ def _has_worked(verdicts: Iterable[Verdict]) -> bool:
     return not {Verdict.FIXED, Verdict.WRITTEN}.isdisjoint(verdicts)
 
 
+def _left_out(planned: PlannedStep, agreed: frozenset[str], alike: Sequence[Verdict]) -> str:
+    """Return why a step is not taken; ``alike`` is what became of the earlier repairs of its kind."""
+    if planned.id not in agreed:
+        return "not confirmed"
+    failed = sum(map(alike.count, (Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED)))
+    return _FAILS if failed >= _ATTEMPTS and not _has_worked(alike) else ""
+
+
 def together(accesses: Iterable[Access | None]) -> Access | None:
     """Return the access that several steps of one account need; of many streams it names the requests alone."""
     every = [each for each in accesses if each is not None]
@@ -136,8 +183,15 @@ def together(accesses: Iterable[Access | None]) -> Access | None:
     subjects = tuple(dict.fromkeys(subject for each in every for subject in each.publish))
     if len(subjects) > _MOST_SUBJECTS:
         # a server accepts no login that is longer than a control line
-        subjects = tuple(dict.fromkeys(f"{subject.rpartition('.')[0]}.*" for subject in subjects))
+        subjects = tuple(dict.fromkeys(map(_of_any_stream, subjects)))
     return Access(every[0].account, subjects)
+
+
+def _of_any_stream(subject: str) -> str:
+    if subject == ledger.ACCOUNT_INFO:
+        return subject
+    request = subject.removesuffix(".*")
+    return f"{request.rpartition('.')[0]}.*{subject.removeprefix(request)}"
 
 
 class Executor(Struct, frozen=True):
@@ -166,36 +220,31 @@ class Executor(Struct, frozen=True):
         )
         outcomes: dict[str, Outcome] = {}
         last: Diagnosis | None = None
-        for batch in batches(plan.steps):
+        for batch in batches(plan.steps, {name for name, action in self.actions.items() if action.scales}):
+            # the steps of a batch have the same cause
+            earlier = {kind: _alike(each, outcomes.values()) for kind, each in {_kind(each): each for each in batch}.items()}
+            is_blocked = any(
+                each.planned.finding == batch[0].cause and each.verdict not in {Verdict.FIXED, Verdict.NOT_NEEDED}
+                for each in outcomes.values()
+            )
             chosen = []
             for planned in batch:
-                reason = self._left_out(planned, agreed, outcomes.values())
+                reason = "its cause is not repaired" if is_blocked else _left_out(planned, agreed, earlier[_kind(planned)])
                 if reason:
                     outcomes[planned.id] = Outcome(planned, Verdict.LEFT_OUT, reason)
                 else:
                     chosen.append(planned)
             if chosen:
                 # what was seen after a batch is what the next one begins with
-                is_proven = _has_worked(_alike(chosen[0], outcomes.values()))
+                is_proven = _has_worked(earlier[_kind(chosen[0])])
                 taken, last = await self._take(chosen, last or await self.look(), is_proven=is_proven)
                 outcomes |= taken
             for planned in batch:
                 self.tell_outcome(outcomes[planned.id])
-            if any(outcomes[planned.id].verdict is Verdict.WORSE for planned in batch):
+            if any(outcomes[planned.id].verdict in {Verdict.WORSE, Verdict.ROLLED_BACK} for planned in batch):
                 self.tell("the remaining steps were skipped")
                 break
         return tuple(outcomes[planned.id] for planned in plan.steps if planned.id in outcomes)
-
-    @staticmethod
-    def _left_out(planned: PlannedStep, agreed: frozenset[str], outcomes: Iterable[Outcome]) -> str:
-        done = {Verdict.FIXED, Verdict.NOT_NEEDED}
-        if any(each.planned.finding == planned.cause and each.verdict not in done for each in outcomes):
-            return "its cause is not repaired"
-        if planned.id not in agreed:
-            return "not confirmed"
-        alike = _alike(planned, outcomes)
-        failed = sum(verdict in {Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED} for verdict in alike)
-        return _FAILS if failed >= _ATTEMPTS and not _has_worked(alike) else ""
 
     async def _take(
         self, batch: Sequence[PlannedStep], before: Diagnosis, *, is_proven: bool
@@ -203,8 +252,13 @@ class Executor(Struct, frozen=True):
         """Take the steps that are still right, and look again: once for all of them."""
         outcomes: dict[str, Outcome] = {}
         ready = []
+        findings = {each.id: each for each in before.report.findings}
+        refusals = {planned.id: self._changed(planned, findings.get(planned.finding), before.cluster) for planned in batch}
+        lacking = lack_of_room((each.step for each in batch if not refusals[each.id]), before.cluster, self.actions)
         for planned in batch:
-            refusal = self._changed(planned, before)
+            refusal = refusals[planned.id]
+            if planned.step in lacking:
+                refusal = Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {lacking[planned.step]}")
             if refusal is None:
                 ready.append(planned)
                 continue
@@ -225,7 +279,7 @@ class Executor(Struct, frozen=True):
             *(
                 self._entry(each.planned.id, journals.DONE, each.planned.step, each.planned.finding, words=told)
                 for each in judged
-                if each.planned.id not in failed
+                if each.planned.id not in failed and each.verdict is not Verdict.ROLLED_BACK
                 for told in [f"{each.verdict}: {each.words}"]
             )
         )
@@ -238,28 +292,67 @@ class Executor(Struct, frozen=True):
 
         Where this kind of repair ``is_proven``, none is tried before the others.
         """
+        if not batch:
+            return []
         async with AsyncExitStack() as stack:
             try:
-                client = await self._log_in(stack, together(each.step.access for each in batch), cluster)
-            except (RepairRefused, DoctorError) as error:
+                client, guard = await self._open(stack, [each.step for each in batch], cluster)
+            except (RepairRefused, RepairFailed, DoctorError) as error:
                 return [self._refused(each, str(error)) for each in batch]
-            turns = asyncio.Semaphore(1 if client is None else _AT_ONCE)
+            turns = asyncio.Semaphore(1 if client is None else AT_ONCE)
 
             async def one(planned: PlannedStep) -> _Made | Outcome:
                 async with turns:
-                    return await self._attempt(planned, client)
+                    return await self._attempt(planned, client, guard)
 
-            if is_proven:
-                return await asyncio.gather(*map(one, batch))
             # one at a time until one works: what is wrong with the first is often wrong with all
-            first: list[_Made | Outcome] = []
-            while len(first) < min(_ATTEMPTS, len(batch)):
-                first.append(await one(batch[len(first)]))
-                if isinstance(first[-1], _Made) and not first[-1].has_failed:
-                    return [*first, *await asyncio.gather(*map(one, batch[len(first) :]))]
-            return [*first, *(Outcome(each, Verdict.LEFT_OUT, _FAILS) for each in batch[len(first) :])]
+            results: list[_Made | Outcome] = []
+            while not is_proven and len(results) < min(_ATTEMPTS, len(batch)):
+                results.append(last := await one(batch[len(results)]))
+                # a stream that is refused for its own state says nothing of the others
+                is_proven = not last.has_failed if isinstance(last, _Made) else guard is not None
+            left = batch[len(results) :]
+            results += (
+                await asyncio.gather(*map(one, left)) if is_proven else (Outcome(each, Verdict.LEFT_OUT, _FAILS) for each in left)
+            )
+            return results if guard is None else await self._audited(results, guard)
 
-    async def _attempt(self, planned: PlannedStep, client: Client | None) -> _Made | Outcome:
+    async def _open(
+        self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
+    ) -> tuple[Client | None, ScalingGuard | None]:
+        """Log in for steps of one action and one account. Those that scale streams get a guard."""
+        if not self.actions[steps[0].action].scales:
+            return await self._log_in(stack, together(each.access for each in steps), cluster), None
+        key = steps[0]["account"]
+        access = together(Access(key, ledger.subjects(each["stream"])) for each in steps)
+        client = await self._log_in(stack, access, cluster, _SCALING_LASTS)
+        servers, system = None, system_account(cluster)
+        if system is not None and self.reach.has_key(system, cluster):
+            user = await self._log_in(stack, Access(system, ledger.SYSTEM_SUBJECTS), cluster, _SCALING_LASTS)
+            seconds = max(self.seconds, _ALL_STREAMS)
+            servers = ledger.Servers(Connection(user, seconds, seconds), sum(node.is_up for node in cluster.nodes))
+        account = Connection(client, self.seconds)
+        book = ledger.Ledger(account, servers, allows_deletion=True, tell=self.tell, seconds=self.settle)
+        return client, ScalingGuard(book, key, await ledger.read_full(account, servers))
+
+    async def _audited(self, results: Sequence[_Made | Outcome], guard: ScalingGuard) -> list[_Made | Outcome]:
+        """Compare the streams of all steps that changed something, and roll back where that removes a difference."""
+        made = {each.planned.step["stream"]: each for each in results if isinstance(each, _Made)}
+        audits = await guard.audit(made, failed={name for name, each in made.items() if each.has_failed}, rolls_back=True)
+        self._try_append(
+            *(
+                self._entry(planned.id, journals.UNDONE, planned.step, planned.finding, words=f"rolled back: {audit.words}")
+                for name, audit in audits.items()
+                if audit.is_rolled_back
+                for planned in [made[name].planned]
+            )
+        )
+        return [
+            replace(each, audit=audits.get(each.planned.step["stream"])) if isinstance(each, _Made) else each
+            for each in results
+        ]
+
+    async def _attempt(self, planned: PlannedStep, client: Client | None, guard: ScalingGuard | None) -> _Made | Outcome:
         step, begun = planned.step, list[bool]()
         self.tell(f"{planned.id}: {step.title} ...")
 
@@ -268,6 +361,8 @@ class Executor(Struct, frozen=True):
             begun.append(True)
 
         try:
+            if guard is not None:
+                await guard.record(step["stream"], int(step["replicas"]))
             words = await self.actions[step.action].apply(step, self._hands(client, planned.id, record))
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             words = str(error)
@@ -289,9 +384,8 @@ class Executor(Struct, frozen=True):
         self._try_append(self._entry(planned.id, journals.REFUSED, planned.step, planned.finding, words=words))
         return Outcome(planned, Verdict.REFUSED, f"{words}. Nothing was changed")
 
-    def _changed(self, planned: PlannedStep, look: Diagnosis) -> Outcome | None:
-        """Compare the step with what fresh evidence would have planned."""
-        found = next((each for each in look.report.findings if each.id == planned.finding), None)
+    def _changed(self, planned: PlannedStep, found: ReportedFinding | None, cluster: Cluster) -> Outcome | None:
+        """Compare the step with what fresh evidence would have planned; ``found`` is its finding in that evidence."""
         if found is None:
             return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
         remedy = proposal(found)
@@ -299,7 +393,7 @@ class Executor(Struct, frozen=True):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {remedy.title}")
         if remedy is None or (remedy.action or PROCEDURE) != planned.step.action:
             return Outcome(planned, Verdict.REFUSED, "the cluster changed since the plan: a different repair is needed")
-        steps = steps_of(remedy, look.cluster, self.actions, self.reach, self.extra or {})
+        steps = steps_of(remedy, cluster, self.actions, self.reach, self.extra or {})
         if isinstance(steps, Refusal):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
         if planned.step not in steps:
@@ -308,12 +402,12 @@ class Executor(Struct, frozen=True):
             )
         return None
 
-    async def _log_in(self, stack: AsyncExitStack, access: Access | None, cluster: Cluster) -> Client | None:
+    async def _log_in(self, stack: AsyncExitStack, access: Access | None, cluster: Cluster, lifetime: float = LIFETIME) -> Client | None:
         if access is None:
             return None
         endpoints = endpoints_of(cluster, self.reach)
         if self.reach.has_key(access.account, cluster) or not self.reach.can_make_key(access.account, cluster):
-            login = await log_in(access, self.reach, cluster, time.time())
+            login = await log_in(access, self.reach, cluster, time.time(), lifetime)
         else:
             login = await stack.enter_async_context(self.keys.log_in(access, cluster, endpoints))
         return await stack.enter_async_context(connect(endpoints, login, self.seconds))
@@ -349,7 +443,8 @@ class Executor(Struct, frozen=True):
         Return the last look too.
         """
         known = {each.id for each in before.report.findings}
-        settles = any(not (each.planned.step.waits or each.has_failed) for each in made)
+        awaited = [each for each in made if each.audit is None or not each.audit.is_rolled_back]
+        settles = any(not (each.planned.step.waits or each.has_failed) for each in awaited)
         until = time.monotonic() + (self.settle if settles else 0.0)
         while True:
             began = time.process_time()
@@ -361,34 +456,58 @@ class Executor(Struct, frozen=True):
                 for each in after.report.findings
                 if each.severity >= Severity.ERROR and not {each.id, each.cause} & known
             ]
-            is_done = not fresh and not any(each.planned.finding in there for each in made)
+            is_done = not fresh and not any(each.planned.finding in there for each in awaited)
             if is_done or time.monotonic() >= until:
                 break
             await asyncio.sleep(pause_after(time.process_time() - began, _PAUSE))
         new = "; ".join(f"{each.code} {each.finding.title}" for each in fresh[:3])
-        return [_judged(each, is_gone=each.planned.finding not in there, new=new) for each in made], after
+        return [_judged(each, self.actions[each.planned.step.action], is_gone=each.planned.finding not in there, new=new) for each in made], after
 
-    async def undo(self, entry: Entry, before: Entry, number: str, cluster: Cluster) -> str:
-        """Put back what a step replaced; raise one of the ``Repair...`` errors where it cannot be."""
-        step = step_of(entry)
-        action = self.actions.get(step.action)
-        if action is None or action.undo is None:
-            raise RepairRefused(action.why_no_undo if action else f"unknown action {step.action}")
+    async def undo(self, steps: Sequence[tuple[Entry, Entry]], cluster: Cluster) -> list[Undone]:
+        """Put back what steps of one action and one account replaced; each is its last entry and the one before it.
+
+        Raises ``RepairRefused`` where none can be put back.
+        """
+        first = step_of(steps[0][0])
+        action = self.actions.get(first.action)
+        if action is None or (put_back := action.undo) is None:
+            raise RepairRefused(action.why_no_undo if action else f"unknown action {first.action}")
         needs = {"needs_quorum": action.needs_quorum, "repairs_identity": action.repairs_identity}
         obstacle = Prediction(cluster).obstacle(**needs) if cluster.nodes else ""
         if obstacle:
             raise RepairRefused(obstacle)
+        turns = asyncio.Semaphore(AT_ONCE)
 
-        def record(what: Mapping[str, object]) -> None:
-            undoing = replace(step, title=f"undo {entry.step}")
-            self.journal.append(self._entry(number, journals.BEGAN, undoing, entry.finding, before=what))
+        async def one(entry: Entry, before: Entry) -> Undone:
+            step, number = step_of(entry), f"undo-{entry.step}-{secrets.token_hex(2)}"
+
+            def record(what: Mapping[str, object]) -> None:
+                undoing = replace(step, title=f"undo {entry.step}")
+                self.journal.append(self._entry(number, journals.BEGAN, undoing, entry.finding, before=what))
+
+            async with turns:
+                try:
+                    if guard is not None:
+                        await guard.record(step["stream"], int(step["had"]))
+                    words = await put_back(step, before.before, self._hands(client, number, record))
+                except (RepairRefused, RepairFailed, RepairUncertain) as error:
+                    return Undone(entry.step, f"{entry.step} was not undone: {error}", has_failed=True)
+            self.journal.append(self._entry(entry.step, journals.UNDONE, step, entry.finding, words=words))
+            return Undone(entry.step, words)
 
         async with AsyncExitStack() as stack:
             # what is put back by files alone needs no server
-            client = await self._log_in(stack, step.access if cluster.nodes else None, cluster)
-            words = await action.undo(step, before.before, self._hands(client, number, record))
-        self.journal.append(self._entry(entry.step, journals.UNDONE, step, entry.finding, words=words))
-        return words
+            opened = [step_of(entry) for entry, _ in steps]
+            client, guard = await self._open(stack, opened, cluster) if cluster.nodes else (None, None)
+            results = await asyncio.gather(*(one(*each) for each in steps))
+            if guard is None:
+                return results
+            names = [each["stream"] for each in opened]
+            audits = await guard.audit([name for name, each in zip(names, results, strict=True) if not each.has_failed])
+        return [
+            Undone(each.step, f"{each.words}; {audit.words}", has_failed=bool(audit.differences)) if audit else each
+            for each, audit in zip(results, map(audits.get, names), strict=True)
+        ]
 
     def _entry(
         self,

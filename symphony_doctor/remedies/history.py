@@ -28,6 +28,8 @@ class PastStep(Struct, frozen=True):
     before: Entry | None
     state: str
     is_unchanged: bool = False
+    position: int = 0
+    """line of the journal in which it began"""
 
     @property
     def can_be_undone(self) -> bool:
@@ -38,11 +40,12 @@ class PastStep(Struct, frozen=True):
 
 def history(entries: tuple[Entry, ...]) -> tuple[PastStep, ...]:
     """Return every step that was planned, oldest first; undoing is part of the step that it undoes."""
+    began = {entry.step: (at, entry) for at, entry in enumerate(entries) if entry.phase == journals.BEGAN}
     return tuple(
-        PastStep(last, before, _state(last, before), last.phase == journals.FAILED and _is_unchanged(before))
+        PastStep(last, before, _state(last, before), last.phase == journals.FAILED and _is_unchanged(before), at)
         for step, last in last_of_each(entries).items()
         if not is_undo(step)
-        for before in [before_of(entries, step)]
+        for at, before in [began.get(step, (0, None))]
     )
 
 
@@ -51,23 +54,34 @@ def is_undo(step: str) -> bool:
     return step.startswith("undo-")
 
 
-def choose_step_to_undo(past: Iterable[PastStep], wanted: str | None, final: frozenset[str]) -> PastStep:
-    """Choose the step that was named, else the last one that can be undone; raise ``UsageError``.
+def plan_of(step: str) -> str:
+    """Return the name of the plan that a step belongs to."""
+    plan, _, number = step.rpartition("-")
+    return plan if number.isdecimal() else step
 
-    ``final`` are the actions that have nothing to put back.
+
+def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, final: frozenset[str]) -> list[PastStep]:
+    """Choose the step or the plan that was named, else the last plan that can be undone; raise ``UsageError``.
+
+    The steps are in the order of undoing. ``final`` are the actions that have nothing to put back: of a plan, their
+    steps are returned too.
     """
     every = list(past)
-    if wanted is None:
-        found = next((each for each in reversed(every) if each.can_be_undone and each.last.action not in final), None)
-        if found is None:
-            raise UsageError("the journal has no step that can be undone; see `symphony-doctor fix log`")
-        return found
-    found = next((each for each in every if each.last.step == wanted), None)
-    if found is None:
-        raise UsageError(f"the journal has no step {wanted!r}; see `symphony-doctor fix log`")
-    if not found.can_be_undone:
-        raise UsageError(f"{wanted} cannot be undone: {found.state}")
-    return found
+    if found := next((each for each in every if each.last.step == wanted), None):
+        if not found.can_be_undone:
+            raise UsageError(f"{wanted} cannot be undone: {found.state}")
+        return [found]
+    made = [each for each in reversed(every) if each.can_be_undone]
+    plans = [plan_of(each.last.step) for each in made if each.last.action not in final]
+    if wanted is None and not plans:
+        raise UsageError("the journal has no step that can be undone; see `symphony-doctor fix log`")
+    if wanted is not None and wanted not in plans:
+        is_known = any(plan_of(each.last.step) == wanted for each in every)
+        reason = f"plan {wanted} has no step that can be undone" if is_known else f"the journal has no step {wanted!r}"
+        raise UsageError(f"{reason}; see `symphony-doctor fix log`")
+    steps = [each for each in made if plan_of(each.last.step) == (wanted or plans[0])]
+    # batches do not keep the order of the plan
+    return sorted(steps, key=lambda each: each.position, reverse=True)
 
 
 def folders_of(before: Entry) -> tuple[Path, ...]:

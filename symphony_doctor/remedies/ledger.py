@@ -40,7 +40,7 @@ from symphony_doctor.safety.ledger import (
     original_holder,
     stream_copy,
 )
-from symphony_doctor.safety.scaling import mark_of
+from symphony_doctor.model.scaling_mark import mark_of
 
 SYSTEM_SUBJECTS: Final = ("$SYS.REQ.ACCOUNT.*.JSZ", "$SYS.REQ.SERVER.PING.JSZ")
 ACCOUNT_INFO: Final = "$JS.API.INFO"
@@ -49,6 +49,9 @@ SETTLE: Final = 20.0
 """Seconds for which a difference must last while no replica catches up."""
 
 _PAUSE: Final = 0.5
+_USAGE: Final = 2.0
+"""Seconds in which servers tell each other what an account uses (jetstream.go, usageTick)."""
+
 _NO_STREAM: Final = 10059
 
 
@@ -91,7 +94,7 @@ async def take_record(
     async def one(stream: str | dict[str, Any]) -> StreamCopy:
         async with turns:
             info = await scaling.read_info(account, stream) if isinstance(stream, str) else stream
-            return await _with_consumers(account, info, server)
+            return await record_stream(account, info, server)
 
     wanted: Iterable[str | dict[str, Any]] = (
         await scaling.list_all(account, "$JS.API.STREAM.LIST", "streams") if streams is None else streams
@@ -101,10 +104,11 @@ async def take_record(
         if isinstance(each, BaseException):
             raise each
         copies.append(each)
-    return Record(key, tuple(copies), await _full(account, servers))
+    return Record(key, tuple(copies), await read_full(account, servers))
 
 
-async def _with_consumers(account: Requester, info: dict[str, Any], server: str = "") -> StreamCopy:
+async def record_stream(account: Requester, info: dict[str, Any], server: str = "") -> StreamCopy:
+    """Record a stream with its consumers, by the response to STREAM.INFO. Raises ``RepairFailed``."""
     subject = f"$JS.API.CONSUMER.LIST.{info['config']['name']}"
     # a leader counts only the consumers on its own server
     may_have = info["state"].get("consumer_count") or scaling.count_members(info) > 1
@@ -112,7 +116,8 @@ async def _with_consumers(account: Requester, info: dict[str, Any], server: str 
     return stream_copy(info, consumers, server)
 
 
-async def _full(account: Requester, servers: Servers | None) -> tuple[str, ...]:
+async def read_full(account: Requester, servers: Servers | None) -> tuple[str, ...]:
+    """Return the storage limits that the account or a server has reached. Raises ``RepairFailed``."""
     info: dict[str, Any] = {}
 
     async def has_answered() -> bool:
@@ -174,7 +179,11 @@ class Ledger(Struct, frozen=True):
                 break
             await asyncio.sleep(_PAUSE)
         try:
-            return [*found, *newly_full(record, await _full(self.account, self.servers))]
+            full = newly_full(record, await read_full(self.account, self.servers))
+            if full:
+                await asyncio.sleep(_USAGE)
+                full = newly_full(record, await read_full(self.account, self.servers))
+            return [*found, *full]
         except RepairFailed as error:
             return [*found, Difference(Kind.UNKNOWN, "", str(error))]
 
@@ -200,7 +209,7 @@ class Ledger(Struct, frozen=True):
                     if error_code(info) == _NO_STREAM:
                         absent.add(name)
                     elif self.servers is None and not error_code(info):
-                        copy = await _with_consumers(self.account, info)
+                        copy = await record_stream(self.account, info)
                         copies[name] = {copy.leader: copy} if copy.leader else {}
 
         await asyncio.gather(*map(ask_leader, names - copies.keys()))

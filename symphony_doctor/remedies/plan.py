@@ -19,6 +19,7 @@ from symphony_doctor.model.refusal import objection, operations
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies.access import RepairAccess, missing_credentials
 from symphony_doctor.remedies.actions.procedure import PROCEDURE, is_procedure, parameters_of
+from symphony_doctor.safety.preflight import Change, Room, preflight
 from symphony_doctor.sources.remote.host import split_location
 
 _RISKS = {Risk.SAFE: 0, Risk.DISRUPTIVE: 1, Risk.DESTRUCTIVE: 2}
@@ -67,6 +68,15 @@ def make_plan(
             taken.append((found, steps))
             if not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps):
                 repaired.add(found.id)
+    lacking = lack_of_room((step for _, steps in taken for step in steps), cluster, by_name)
+    for found, steps in taken:
+        declined += (
+            DeclinedStep(found.id, found.code, found.finding.title, step.action, lacking[step])
+            for step in steps
+            if step in lacking
+        )
+    refused = {found.id for found, steps in taken if not lacking.keys().isdisjoint(steps)}
+    taken = [(found, steps) for found, steps in taken if refused.isdisjoint((found.id, roots[found.id]))]
     risk_of_root = {found.id: max(_RISKS[step.risk] for step in steps) for found, steps in taken}
     order = {found.id: at for at, found in enumerate(report.findings)}
     taken.sort(key=lambda item: (risk_of_root.get(roots[item[0].id], 0), order[item[0].id]))
@@ -77,6 +87,27 @@ def make_plan(
             number = f"{name}-{len(planned) + 1}"
             planned.append(PlannedStep(number, found.id, found.code, found.finding.title, step, cause))
     return Plan(name, tuple(planned), tuple(declined))
+
+
+def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, Action]) -> dict[Step, str]:
+    """Return the steps for whose replicas there is no room once those before them are made, with what is needed."""
+    by_stream: dict[tuple[str, str], list[Step]] = {}
+    for step in steps:
+        if actions[step.action].scales:
+            by_stream.setdefault((step["account"], step["stream"]), []).append(step)
+    if not by_stream:
+        return {}
+    room = Room.of_cluster(cluster)
+    # Symphony cannot work without its own buckets, so they get the room first
+    keys = sorted(by_stream, key=lambda key: not key[1].startswith("KV_symphony_"))
+    changes = (Change(room.streams[key], max(int(each["replicas"]) for each in by_stream[key])) for key in keys)
+    needed = [each for each in changes if each.replicas != each.stream.replicas or each.replicas > len(each.stream.nodes)]
+    return {
+        step: verdict.reason
+        for verdict in preflight(room, needed)
+        if not verdict.fits
+        for step in by_stream[verdict.change.stream.account, verdict.change.stream.name]
+    }
 
 
 def proposal(found: ReportedFinding) -> Remedy | None:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from symphony_doctor.safety.scaling import without_mark
+from symphony_doctor.model.scaling_mark import without_mark
 
 _FOLLOWED: Final = 10.0
 """Seconds of silence after which a server itself takes an origin for stalled (stream.go, sourceHealthCheckInterval)."""
@@ -121,6 +121,8 @@ class Difference(Struct, frozen=True):
     text: str
     server: str = ""
     consumer: str = ""
+    leader_lacks: bool = False
+    """the copy that lacks something is a leader's"""
 
 
 def stream_copy(info: Mapping[str, Any], consumers: Iterable[Mapping[str, Any]], server: str = "") -> StreamCopy:
@@ -279,7 +281,7 @@ def _messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
     began_again = bool(before.messages and now.messages) and now.first < before.first and not now.config.get("mirror")
     if now.last < before.last or began_again or (now.removed > before.removed and not _may_remove(before.config)):
         text = f"stream {now.name} had {_contents(before)}, but has {_contents(now)} on {now.leader}"
-        yield Difference(Kind.MESSAGES, now.name, text, now.leader)
+        yield Difference(Kind.MESSAGES, now.name, text, now.leader, leader_lacks=True)
 
 
 def _configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterator[Difference]:
@@ -313,7 +315,7 @@ def _followers(
         else:
             continue
         text = f"stream {name} has {_contents(new)} on {server}, but {_contents(second)} on its leader {second.leader}"
-        yield Difference(Kind.MESSAGES, name, text, short)
+        yield Difference(Kind.MESSAGES, name, text, short, leader_lacks=short == second.leader)
 
 
 def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, ConsumerCopy]]:
@@ -355,7 +357,7 @@ def _consumers(stream: StreamCopy, earlier: Reading, later: Reading, *, allows_d
             elif _is_behind(copy, before) or copy.delivered.is_before(led.delivered):
                 known = before if _is_behind(copy, before) else led
                 text = f"{title} was at {_progress(known)}, but is at {_progress(copy)} on {server}"
-                yield Difference(Kind.POSITION, stream.name, text, server, before.name)
+                yield Difference(Kind.POSITION, stream.name, text, server, before.name, server == leader.leader)
 
 
 def _progress(copy: ConsumerCopy) -> str:

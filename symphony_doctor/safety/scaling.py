@@ -1,4 +1,4 @@
-"""Which streams a server version can scale safely, and the mark of a scaling that is not finished."""
+"""Which streams a server version can scale safely."""
 
 from __future__ import annotations
 
@@ -8,51 +8,10 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-MARK: Final = "symphony-doctor.scaling"
-"""Key in the metadata of a stream, from the first request of a scaling to its last."""
-
 _STAGED: Final = (2, 15)
 """From this version on, a stream gets its replicas before its consumers do, and stores how far it read its sources."""
 
 _NEARLY_FULL: Final = 0.8
-_VALUE: Final = re.compile(r"replicas=([1-5]) held=([01]) upstreams=([0-9]{1,6})")
-
-
-class Mark(Struct, frozen=True):
-    """What a scaling still has to reach.
-
-    ``is_held``: the stream has limits retention in place of interest retention. ``upstreams`` is the number of origins
-    that it followed before.
-    """
-
-    replicas: int
-    is_held: bool
-    upstreams: int
-
-    @property
-    def text(self) -> str:
-        """Return the value in the metadata."""
-        return f"replicas={self.replicas} held={self.is_held:d} upstreams={self.upstreams}"
-
-
-def mark_of(config: Mapping[str, Any]) -> Mark | None:
-    """Return the mark in a stream's configuration."""
-    found = _VALUE.fullmatch(str((config.get("metadata") or {}).get(MARK, "")))
-    return Mark(int(found[1]), found[2] == "1", int(found[3])) if found else None
-
-
-def with_mark(config: Mapping[str, Any], mark: Mark) -> dict[str, Any]:
-    """Return the configuration that a stream has while it is scaled."""
-    held = {"retention": "limits"} if mark.is_held else {}
-    return {**config, **held, "metadata": {**(config.get("metadata") or {}), MARK: mark.text}}
-
-
-def without_mark(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the configuration that the owner of a stream gave it."""
-    mark = mark_of(config)
-    held = {"retention": "interest"} if mark is not None and mark.is_held else {}
-    metadata = {key: value for key, value in (config.get("metadata") or {}).items() if key != MARK}
-    return {**config, **held, "metadata": metadata}
 
 
 def is_staged(version: str) -> bool:

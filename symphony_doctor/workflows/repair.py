@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 
 import click
@@ -29,7 +30,7 @@ from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.remedies import system_key
 from symphony_doctor.remedies.access import RepairAccess
-from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, endpoints_of, locked_for
+from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undone, endpoints_of, locked_for
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
 from symphony_doctor.remedies.join_site import JoinAccess
 from symphony_doctor.remedies.journal import Journal, default_directory
@@ -56,7 +57,7 @@ from symphony_doctor.workflows.rules import load_rules, providers
 
 
 class NotUndone(DoctorError):  # noqa: N818 - named by what it is
-    """A step could not be put back; the message says why. Nothing was changed."""
+    """Steps could not be put back; the message says why."""
 
     exit_code = 1
 
@@ -216,7 +217,9 @@ async def look_and_repair(
         fresh = await repair(setting, repair_options, Diagnosis(cluster, report), notify, tried=tried, told=told)
         outcomes = (*outcomes, *fresh)
         restarted = frozenset[str]()
-        if restarts:
+        # a restart can make a replica that lacks messages the leader
+        has_differences = any(each.differences for each in fresh)
+        if restarts and not has_differences:
             # without a repair the last look still holds, but a restart depends on more than the selected checks
             seen = (
                 await _look(setting, setting.rules)
@@ -237,10 +240,11 @@ async def look_and_repair(
             break
         report, cluster = await _settled(setting, chosen, reasons, known, is_electing=was_restarted)
         known |= {found.id for found in report.findings}
-        if not any(found.severity > Severity.INFO for found in report.roots):
+        if has_differences or not any(found.severity > Severity.INFO for found in report.roots):
             break
     if outcomes or restarts:
         print_message(left_text(report, is_shown=is_shown), setting.known, notify)
+    report = replace(report, differences=tuple(dict.fromkeys(text for each in outcomes for text in each.differences)))
     return for_people(report, cluster, setting.request), _has_failed(outcomes, report)
 
 
@@ -391,23 +395,62 @@ async def _remove_system_key(
 
 
 async def undo(
-    past: PastStep,
+    steps: Sequence[PastStep],
     journal: Journal,
     repair_options: RepairOptions,
     request_of: Callable[[], Request],
     known: Secrets,
-    number: str,
     environment: Mapping[str, str],
-) -> str:
-    """Put back what a step replaced and return a sentence on it; raise ``NotUndone`` where that cannot be.
+    notify: Callable[[str], None],
+) -> None:
+    """Put back what steps replaced, in this order, and tell each result; raise ``NotUndone`` for those that are left.
 
-    ``request_of`` is called only where servers are needed for it.
+    ``request_of`` is called only where servers are needed.
     """
-    if past.before is None:
-        raise NotUndone("the journal has no copy of the old content")
-    if past.last.action == system_key.ACTION:
-        return await _remove_system_key(past, journal, repair_options, request_of(), known)
-    folders, remote = folders_of(past.before), remote_folders_of(past.before)
+    actions = all_actions(providers(()), print_to_stderr)
+
+    def group_of(past: PastStep) -> object:
+        action = actions.get(past.last.action)
+        return (action.name, past.last.parameters.get("account")) if action and action.scales else past.last.step
+
+    left: list[str] = []
+    groups = [list(each) for _, each in groupby(steps, group_of)]
+    while groups:
+        group = groups.pop(0)
+        try:
+            results = await _undo_group(group, journal, repair_options, request_of, known, environment, actions)
+        except (RepairRefused, RepairFailed, RepairUncertain) as error:
+            results = [Undone(each.last.step, f"{each.last.step} was not undone: {error}", has_failed=True) for each in group]
+        for each in results:
+            if not each.has_failed:
+                print_message(f"{each.step}: {each.words}" if len(steps) > 1 else each.words, known, notify)
+        left += [each.words for each in results if each.has_failed]
+        # streams do not depend on each other, but files and nodes can
+        if groups and group[0].last.access is None and results[0].has_failed:
+            names = ", ".join(each.last.step for rest in groups for each in rest)
+            left.append(f"Earlier steps were skipped: {names}. To undo one of them, run `symphony-doctor fix undo STEP`")
+            break
+    if left:
+        raise NotUndone("\n".join(left))
+
+
+async def _undo_group(
+    steps: Sequence[PastStep],
+    journal: Journal,
+    repair_options: RepairOptions,
+    request_of: Callable[[], Request],
+    known: Secrets,
+    environment: Mapping[str, str],
+    actions: dict[str, Action],
+) -> list[Undone]:
+    """Put back one step, or several that scaled streams of one account."""
+    entries = [(each.last, each.before) for each in steps if each.before is not None]
+    if len(entries) < len(steps):
+        raise RepairRefused("the journal has no copy of the old content")
+    last, before = entries[0]
+    if last.action == system_key.ACTION:
+        return [Undone(last.step, await _remove_system_key(steps[0], journal, repair_options, request_of(), known))]
+    folders, remote = folders_of(before), remote_folders_of(before)
     if folders or remote:
         # files are put back by the journal alone: no server is asked
         request, cluster = Request(), Cluster(0.0, "", ())
@@ -418,11 +461,7 @@ async def undo(
         cluster = await observe(request, known)
         reach = reach_of(request, repair_options, cluster)
     setting = RepairSetting(request, load_rules((), request.judging).checks, known, providers(()))
-    actions = all_actions(setting.providers, print_to_stderr)
     executor = executor_of(setting, repair_options, reach, actions, journal, print_to_stderr, cluster)
-    try:
-        async with locked_remotely(reach.remote.values() if remote else ()):
-            with locked([journal.directory, *folders]):
-                return await executor.undo(past.last, past.before, number, cluster)
-    except (RepairRefused, RepairFailed, RepairUncertain) as error:
-        raise NotUndone(f"{past.last.step} was not undone: {error}") from None
+    async with locked_remotely(reach.remote.values() if remote else ()):
+        with locked([journal.directory, *folders]):
+            return await executor.undo(entries, cluster)

@@ -1,8 +1,4 @@
-"""Streams: another number of replicas, or the same configuration once more.
-
-STREAM.UPDATE resets what it is not given, so the whole configuration is read, one field of it is changed,
-and all of it is sent.
-"""
+"""Streams: another number of replicas, another leader, or the same configuration once more."""
 
 from __future__ import annotations
 
@@ -23,7 +19,12 @@ from symphony_doctor.remedies.actions._words import (
     running_nodes,
 )
 from symphony_doctor.remedies.connection import raise_if_refused
-from symphony_doctor.remedies.scaling import count_members
+from symphony_doctor.remedies import scaling
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.scaling_mark import mark_in, mark_of
+from contextlib import suppress
+from symphony_doctor.safety.scaling import is_staged, obstacle
+import json
 
 _MOST_REPLICAS = 5
 
@@ -39,71 +40,119 @@ def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Ste
         return Refusal(f"stream {found.name} already has {had} replicas")
     if not 1 <= wanted <= _MOST_REPLICAS:
         return Refusal(f"a stream can have 1 to {_MOST_REPLICAS} replicas")
-    if obstacle := _obstacle(found, wanted, cluster):
-        return obstacle
-    step = _step("stream.set-replicas", found, cluster, f"Scale stream {found.name} from {had} to {wanted} replicas")
-    return (
-        replace(
-            step,
-            parameters=(*step.parameters, ("had", str(had)), ("replicas", str(wanted))),
-            changes=(f"num_replicas: {had} -> {wanted}; the other settings stay the same",),
-            risk=Risk.SAFE if wanted > had else Risk.DISRUPTIVE,
-        ),
+    return _scaling(
+        "stream.set-replicas",
+        found,
+        cluster,
+        (had, wanted),
+        f"Scale stream {found.name} from {had} to {wanted} replicas",
+        f"num_replicas: {had} -> {wanted}; the other settings stay the same",
     )
 
 
-def _obstacle(stream: Stream, wanted: int, cluster: Cluster) -> Refusal | None:
-    """Return why a stream cannot have so many replicas now."""
+def _scaling(
+    action: str, stream: Stream, cluster: Cluster, replicas: tuple[int, int], title: str, change: str
+) -> tuple[Step, ...] | Refusal:
+    """Return the step that takes a stream from one number of ``replicas`` to another, or why that is not safe now."""
+    had, wanted = replicas
     if len(running_nodes(cluster)) < wanted:
         return Refusal(f"{wanted} replicas need {wanted} servers, but only {len(running_nodes(cluster))} are up")
     behind = [each.name for each in (stream.state.replicas if stream.state else ()) if each.offline or not each.current]
     if behind:
         return Refusal(f"the replica on {', '.join(behind)} is not current. Repair it first")
-    return None
+    effects = _effects(stream, cluster) if wanted > had else ()
+    if isinstance(effects, Refusal):
+        return effects
+    step = _step(action, stream, cluster, title)
+    return (
+        replace(
+            step,
+            parameters=(*step.parameters, ("had", str(had)), ("replicas", str(wanted))),
+            changes=(change, *effects),
+            risk=Risk.SAFE if wanted >= had else Risk.DISRUPTIVE,
+            access=Access(stream.account, scaling.subjects(stream.name)),
+        ),
+    )
+
+
+def _effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
+    """Return what clients notice while a stream gets replicas, or why these servers cannot add them safely."""
+    settings = dict(stream.config.settings)
+    config: dict[str, Any] = {"sources": stream.config.sources}
+    for key in ("retention", "discard", "max_msgs", "max_bytes"):
+        with suppress(KeyError, ValueError):
+            config[key] = json.loads(settings[key])
+    retention, state = config.get("retention", "limits"), stream.state
+    versions = {node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)}
+    staged = set(map(is_staged, versions))
+    if retention == "interest" and len(staged) > 1:
+        return Refusal("an interest stream is scaled safely only if all servers run 2.15 or later, or none does")
+    if state is not None:
+        numbers = {"messages": state.messages, "bytes": state.stored_bytes, "last_seq": state.last_sequence}
+        if reason := next(filter(None, (obstacle(config, numbers, each) for each in sorted(versions))), ""):
+            return Refusal(reason)
+    effects = []
+    if retention == "interest" and staged != {False}:
+        effects.append("retention is limits until all replicas have the consumers, then interest again")
+    if retention == "workqueue" and staged != {False}:
+        effects.append("publishers and consumers can wait for about 20 s")
+    if stream.config.mirror or stream.config.sources:
+        effects.append("its leader is changed if it stops following its origin")
+    return tuple(effects)
 
 
 async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
-    wanted = int(step["replicas"])
     info = await _info(step, action_io)
     if info["config"].get("num_replicas") != int(step["had"]):
         raise RepairRefused(
             f"the cluster changed since the plan: {step['stream']} has {info['config'].get('num_replicas')} replicas"
         )
-    action_io.began({"config": info["config"]})
-    return await _scale(step, action_io, info, wanted)
+    return await _scale(action_io, info, int(step["replicas"]))
 
 
 async def _undo_replicas(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    info = await _info(step, action_io)
-    if info["config"].get("num_replicas") != int(step["replicas"]):
+    info, had = await _info(step, action_io), int(before["config"]["num_replicas"])
+    # an interrupted step may not have sent its change
+    if info["config"].get("num_replicas") not in {had, int(step["replicas"])}:
         raise RepairRefused(
             f"{step['stream']} changed after the repair: it has {info['config'].get('num_replicas')} replicas, "
             f"not {step['replicas']}"
         )
+    return await _scale(action_io, info, had)
+
+
+async def _scale(action_io: ActionIO, info: dict[str, Any], wanted: int) -> str:
+    name = info["config"]["name"]
     action_io.began({"config": info["config"]})
-    return await _scale(step, action_io, info, int(before["config"]["num_replicas"]))
+    await scaling.scale(action_io, name, wanted, info=info)
+    return f"{name} has {wanted} replica{'s' if wanted != 1 else ''}"
 
 
-async def _scale(step: Step, action_io: ActionIO, info: dict[str, Any], wanted: int) -> str:
-    answer = await answer_of(
-        action_io, f"$JS.API.STREAM.UPDATE.{step['stream']}", {**info["config"], "num_replicas": wanted}
+def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    found = _stream(parameters, cluster)
+    if isinstance(found, Refusal):
+        return found
+    mark = mark_in(found.config)
+    if mark is None:
+        return Refusal(f"no scaling of stream {found.name} is unfinished")
+    step = _step("stream.finish-scaling", found, cluster, f"Finish the scaling of stream {found.name}")
+    restored = "retention: limits -> interest; " if mark.is_held else ""
+    return (
+        replace(
+            step,
+            parameters=(*step.parameters, ("replicas", str(mark.replicas))),
+            changes=(f"num_replicas: {mark.replicas}; {restored}the mark is removed from its metadata",),
+            access=Access(found.account, scaling.subjects(found.name)),
+        ),
     )
-    _only_replicas_changed(info["config"], answer.get("config"))
-    current = await action_io.until(lambda: _all_current(step, action_io, wanted), SETTLE)
-    late = "" if current else f"; not all are current after {SETTLE:g} s"
-    return f"{step['stream']} has {wanted} replica{'s' if wanted != 1 else ''}{late}"
 
 
-def _only_replicas_changed(sent: Mapping[str, Any], answered: object) -> None:
-    if not isinstance(answered, Mapping):
-        return
-    changed = sorted(
-        key
-        for key in {*sent, *answered} - {"num_replicas", "metadata"}
-        if sent.get(key) != answered.get(key) and (sent.get(key) or answered.get(key))
-    )
-    if changed:
-        raise RepairFailed(f"the server also changed {', '.join(changed)}. Run `symphony-doctor fix undo` to undo this")
+async def _apply_finish(step: Step, action_io: ActionIO) -> str:
+    info = await _info(step, action_io)
+    mark = mark_of(info["config"])
+    if mark is None or mark.replicas != int(step["replicas"]):
+        raise RepairRefused("the cluster changed since the plan: another doctor has scaled the stream")
+    return await _scale(action_io, info, mark.replicas)
 
 
 def _plan_resubmit(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -124,29 +173,24 @@ def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
     wanted = found.config.num_replicas
     if not found.unplaced:
         return Refusal(f"stream {found.name} has a server for each of its {wanted} replicas")
-    if obstacle := _obstacle(found, wanted, cluster):
-        return obstacle
-    step = _step("stream.add-missing-replicas", found, cluster, f"Add the missing replicas of stream {found.name}")
     had = wanted - found.unplaced
-    return (
-        replace(
-            step,
-            parameters=(*step.parameters, ("had", str(had)), ("replicas", str(wanted))),
-            changes=(f"replicas: {had} -> {wanted}; the configuration stays the same",),
-        ),
+    return _scaling(
+        "stream.add-missing-replicas",
+        found,
+        cluster,
+        (had, wanted),
+        f"Add the missing replicas of stream {found.name}",
+        f"replicas: {had} -> {wanted}; the configuration stays the same",
     )
 
 
 async def _apply_missing(step: Step, action_io: ActionIO) -> str:
     info = await _info(step, action_io)
     had, wanted = int(step["had"]), int(step["replicas"])
-    members = count_members(info)
+    members = scaling.count_members(info)
     if (info["config"].get("num_replicas"), members) != (wanted, had):
         raise RepairRefused(f"the cluster changed since the plan: {step['stream']} has {members} replicas")
-    action_io.began({"config": info["config"]})
-    # servers place replicas only if the number grows
-    await answer_of(action_io, f"$JS.API.STREAM.UPDATE.{step['stream']}", {**info["config"], "num_replicas": had})
-    return await _scale(step, action_io, info, wanted)
+    return await _scale(action_io, info, wanted)
 
 
 def _is_member(stream: Stream, name: str) -> bool:
@@ -239,10 +283,7 @@ async def _info(step: Step, action_io: ActionIO) -> dict[str, Any]:
 
 async def _all_current(step: Step, action_io: ActionIO, wanted: int) -> bool:
     info = await action_io.ask(f"$JS.API.STREAM.INFO.{step['stream']}")
-    cluster = info.get("cluster") or {}
-    replicas = cluster.get("replicas") or []
-    current = all(each.get("current") and not each.get("offline") for each in replicas)
-    return bool(cluster.get("leader") or wanted == 1) and len(replicas) == wanted - 1 and current
+    return scaling.is_settled(info, wanted)
 
 
 set_replicas = Action(
@@ -251,6 +292,16 @@ set_replicas = Action(
     plan=_plan_replicas,
     apply=_apply_replicas,
     undo=_undo_replicas,
+    scales=True,
+)
+
+finish_scaling = Action(
+    name="stream.finish-scaling",
+    title="Finish the scaling of a stream that was interrupted",
+    plan=_plan_finish,
+    apply=_apply_finish,
+    why_no_undo="undo the step that began the scaling",
+    scales=True,
 )
 
 resubmit = Action(
@@ -266,6 +317,7 @@ add_missing_replicas = Action(
     title="Add the replicas of a stream that no server stores",
     plan=_plan_missing,
     apply=_apply_missing,
+    scales=True,
     why_no_undo="nothing to undo: the configuration did not change",
 )
 

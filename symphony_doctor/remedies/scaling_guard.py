@@ -1,0 +1,124 @@
+"""The ledger around the steps of `fix` that scale streams: it refuses, compares and rolls back."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.scaling_mark import mark_of
+from symphony_doctor.remedies import scaling
+from symphony_doctor.remedies.ledger import Ledger, record_stream
+from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
+
+_CURED_BY_FEWER_REPLICAS = frozenset({Kind.FULL, Kind.MESSAGES, Kind.POSITION})
+_MOST_SHOWN = 3
+_AGREE = 5.0
+"""Seconds in which replicas that are in use must agree."""
+
+
+class Audit(Struct, frozen=True):
+    """What the ledger found for one stream. ``differences`` are those that are still there."""
+
+    words: str
+    differences: tuple[str, ...] = ()
+    is_rolled_back: bool = False
+
+
+class ScalingGuard:
+    """Guards streams of the account with the public key ``account``. ``full`` are the limits that are reached already."""
+
+    def __init__(self, ledger: Ledger, account: str, full: tuple[str, ...]) -> None:
+        self._ledger = ledger
+        self._empty = Record(account, (), full)
+        self._before: dict[str, StreamCopy] = {}
+        self._replicas: dict[str, int] = {}
+
+    async def record(self, stream: str, replicas: int) -> None:
+        """Record a stream that is about to get so many replicas.
+
+        Raises ``RepairRefused`` where it would lose a copy that may have more than the one that stays.
+        """
+        account = self._ledger.account
+        before = await record_stream(account, await scaling.read_info(account, stream, _AGREE))
+        if replicas < len(before.members):
+            if self._ledger.servers is None:
+                raise RepairRefused(
+                    "replicas are removed only after they were compared with the leader. Use --creds with "
+                    "system-account credentials"
+                )
+            for each in await replace(self._ledger, seconds=_AGREE).compare(self._record_of([before]), {}):
+                if each.leader_lacks or (each.server and each.kind is Kind.UNKNOWN):
+                    raise RepairRefused(f"{each.text}. Only the leader's copy is sure to stay")
+        self._before[stream], self._replicas[stream] = before, replicas
+
+    async def audit(self, streams: Iterable[str], *, failed: Collection[str] = (), rolls_back: bool = False) -> dict[str, Audit]:
+        """Compare recorded streams after their steps, and repair differences.
+
+        Of those whose step ``failed``, the ones that it has not changed are left out.
+        """
+        changed = [self._before[name] for name in streams if name not in failed or await self._has_changed(name)]
+        if not changed:
+            return {}
+        found = await self._ledger.verify(self._record_of(changed), self._replicas)
+        audits = {each.name: self._audit_of(_concerning(found, each.name)) for each in changed}
+        if found and rolls_back:
+            turns = asyncio.Semaphore(scaling.AT_ONCE)
+
+            async def one(before: StreamCopy) -> bool:
+                async with turns:
+                    return await self._roll_back(before, _concerning(found, before.name))
+
+            results = await asyncio.gather(*map(one, changed))
+            back = [each for each, is_back in zip(changed, results, strict=True) if is_back]
+            left = await self._ledger.compare(self._record_of(back), {}) if back else []
+            for each in back:
+                cause, had = audits[each.name].words, each.config["num_replicas"]
+                words = f"{cause}; the stream has {had} replica{'s' if had != 1 else ''} again"
+                if still := self._audit_of(_concerning(left, each.name)).differences:
+                    audits[each.name] = Audit(f"{words}, but {still[0]}", still)
+                else:
+                    audits[each.name] = Audit(words, is_rolled_back=True)
+        return audits
+
+    def _record_of(self, streams: Iterable[StreamCopy]) -> Record:
+        return replace(self._empty, streams=tuple(streams))
+
+    def _audit_of(self, differences: Sequence[Difference]) -> Audit:
+        if differences:
+            texts = tuple(each.text for each in differences)
+            return Audit("; ".join(texts[:_MOST_SHOWN]), texts)
+        if self._ledger.servers is None:
+            return Audit("only its leader was compared: the others need system-account credentials")
+        return Audit("messages and consumers were compared on each")
+
+    async def _has_changed(self, stream: str) -> bool:
+        before = self._before[stream]
+        with suppress(RepairFailed):
+            info = await scaling.read_info(self._ledger.account, stream, _AGREE)
+            now = info["config"]["num_replicas"], scaling.count_members(info), mark_of(info["config"])
+            return now != (before.config["num_replicas"], len(before.members), mark_of(before.config))
+        return True
+
+    async def _roll_back(self, before: StreamCopy, found: Sequence[Difference]) -> bool:
+        """Remove the new replicas of a stream, where that helps and the copy that stays lacks nothing."""
+        had, kinds = before.config["num_replicas"], {each.kind for each in found}
+        if had >= self._replicas[before.name] or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
+            return False
+        try:
+            is_whole = kinds == {Kind.FULL} and self._ledger.servers is not None
+            if not is_whole and not await self._ledger.hand_over(self._empty, before, self._replicas, found):
+                return False
+            await scaling.scale(self._ledger.account, before.name, had)
+        except (RepairFailed, RepairRefused, RepairUncertain) as error:
+            self._ledger.tell(f"stream {before.name} was not rolled back: {error}")
+            return False
+        return True
+
+
+def _concerning(differences: Iterable[Difference], stream: str) -> list[Difference]:
+    return [each for each in differences if each.stream in {stream, ""}]
