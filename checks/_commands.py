@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     WAIT_HEALTHY,
     Cluster,
     Command,
+    Discard,
     MetaPeer,
     Operation,
     Pod,
@@ -219,6 +220,13 @@ def edit_stream(stream: str, option: str, value: int, *, bucket_option: str | No
     return nats("stream", "edit", name=stream, options=(option, str(value), "-f"))
 
 
+def scale(account: str, stream: str, replicas: int) -> Command:
+    """Return the command that sets the replicas of a stream: with fewer of them, the servers delete copies."""
+    return replace(
+        edit_stream(stream, "--replicas", replicas), discards=Discard(((account, stream),), replicas=replicas)
+    )
+
+
 def set_replicas(stream: str, replicas: int, account: str, key: str) -> Remedy:
     """Scale a stream.
 
@@ -226,7 +234,7 @@ def set_replicas(stream: str, replicas: int, account: str, key: str) -> Remedy:
     """
     return Remedy(
         f"Scale to {plural(replicas, 'replica')}, with credentials of account {account}",
-        (edit_stream(stream, "--replicas", replicas),),
+        (scale(key, stream, replicas),),
         Risk.SAFE,
         "stream.set-replicas",
         (("account", key), ("replicas", str(replicas)), ("stream", stream)),
@@ -249,7 +257,7 @@ def add_missing_replicas(stream: Stream, account: str) -> Remedy:
     wanted = stream.config.num_replicas
     return Remedy(
         f"Scale to the replicas that exist, then back to {wanted}, with credentials of account {account}",
-        tuple(edit_stream(stream.name, "--replicas", each) for each in (wanted - stream.unplaced, wanted)),
+        tuple(scale(stream.account, stream.name, each) for each in (wanted - stream.unplaced, wanted)),
         Risk.SAFE,
         "stream.add-missing-replicas",
         (("account", stream.account), ("stream", stream.name)),

@@ -9,16 +9,21 @@ from symphony_doctor.api import (
     SYSTEM_BUCKETS,
     Cluster,
     Command,
+    Copies,
     Missing,
     Node,
     Operation,
+    Prediction,
     Remedy,
     Risk,
     Seen,
     StreamKey,
     former_system_account,
+    groups,
     held_streams,
+    known,
     path_argument,
+    pod_of,
 )
 
 from ._commands import PREPARED_START, STOP, WAIT, copy_files, open_file
@@ -26,6 +31,7 @@ from ._procedures import (
     accounts_of,
     aside,
     copy_store,
+    discard,
     move_store_aside,
     own_server,
     restore_stream,
@@ -52,10 +58,71 @@ def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str
     return largest if was_one and len(largest) > len(grouped[1]) else richest
 
 
-def weight(cluster: Cluster, names: Iterable[str]) -> tuple[int, int]:
-    """Return how much data some nodes hold: streams of users, then all streams."""
+def weight(cluster: Cluster, names: Iterable[str]) -> tuple[int, int, int]:
+    """Return how much data some nodes hold: streams of users, then all streams, then the messages that users wrote."""
     every = tuple(names)
-    return len(data_of(cluster, every)), len(_streams_of(cluster, every))
+    data = data_of(cluster, every)
+    streams = (cluster.stream(key.account, key.name) for key in data)
+    copies = Copies(cluster)
+    messages = sum(
+        max((copy.last for copy in copies.of(each).values() if copy.node in every), default=0)
+        for each in filter(None, streams)
+    )
+    return len(data), len(_streams_of(cluster, every)), messages
+
+
+def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the nodes whose operator is kept, and those with another one; nothing where all have the same."""
+    operators, _ = known(cluster, lambda node: node.operator)
+    grouped = groups(operators, lambda operator: frozenset(operator.keys))
+    if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
+        return (), ()
+    kept = group_to_keep(cluster, grouped)
+    return kept, tuple(sorted(set(operators) - set(kept)))
+
+
+def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
+    """Return the directories for `symphony-doctor join` with the data of one node; ``None`` where it cannot be used.
+
+    It needs the directories of all nodes, and does not take over the meta group of a cluster that lost its quorum.
+    """
+    places = {
+        node.name: node.directory if node.directory.startswith("ssh://") else path_argument(node.directory)
+        for node in cluster.nodes
+        if node.directory and pod_of(node) is None
+    }
+    unknown = has_unknown_data(cluster, places)
+    if len(places) < cluster.size or cluster.foreign_servers or Prediction(cluster).assignments or unknown:
+        return None
+    return (places.pop(primary), *places.values())
+
+
+def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tuple[str, ...]) -> Remedy:
+    """Keep the data of one identity in the cluster. That of the others stays on their disks: accounts cannot merge."""
+    nodes = [_node(cluster, name) for name in foreign]
+    heading = "To keep the data of another node instead, name its directory first"
+    return Remedy(
+        f"Keep the data of {primary}, and join the other nodes to it. "
+        f"The data of {listing(node.name for node in nodes)} is moved aside and stays on the disk",
+        (
+            *(Command((), comment=heading, discards=discard(node, held_streams(node))) for node in nodes),
+            Command(("symphony-doctor", "join", *places), comment=heading),
+        ),
+        Risk.DISRUPTIVE,
+        "cluster.join",
+        (("primary", primary),),
+    )
+
+
+def choice_of_data(cluster: Cluster, names: Iterable[str]) -> str:
+    """Return the decision between nodes of several identities, with what each of them holds."""
+    weights = {name: weight(cluster, (name,)) for name in names}
+    told = (
+        f"{name} has {plural(streams, 'stream')}"
+        + (f", and users wrote at least {plural(messages, 'message')}" if messages else "")
+        for name, (_, streams, messages) in sorted(weights.items(), key=lambda item: item[1], reverse=True)
+    )
+    return f"Decide whose data stays in the cluster: {'; '.join(told)}"
 
 
 def source_of(cluster: Cluster, group: Iterable[str]) -> str:
@@ -108,7 +175,7 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     at_once = len(foreign) >= cluster.majority and bool(_streams_of(cluster, kept))
     commands = [*_back_up(cluster, targets, lost)]
     for name in targets:
-        commands += _replace(cluster, source, _node(cluster, name), starts=not at_once)
+        commands += _replace(cluster, source, _node(cluster, name), lost, starts=not at_once)
     if at_once:
         commands += _start_with_copies(cluster, source, foreign)
     commands += _restore(cluster, source, targets, lost)
@@ -143,13 +210,16 @@ def _accounts(node: Node) -> tuple[str, ...]:
     return node.store.value.accounts if isinstance(node.store, Seen) else ()
 
 
-def _replace(cluster: Cluster, source: str, node: Node, *, starts: bool) -> Iterator[Command]:
+def _replace(
+    cluster: Cluster, source: str, node: Node, saved: Iterable[StreamKey], *, starts: bool
+) -> Iterator[Command]:
     moved: dict[str, str] = {}
     store: Iterable[Command] = ()
     storage = storage_of(node)
     if not keeps_store(cluster, source, node):
         if not (isinstance(node.store, Missing) and node.store.is_absence):
-            store = move_store_aside(node, store_aside(cluster, node))
+            unsaved = discard(node, data_of(cluster, (node.name,)).difference(saved))
+            store = move_store_aside(node, store_aside(cluster, node), unsaved)
     elif (own := _system_account(cluster, node.name)) != _system_account(cluster, source) and own in _accounts(node):
         # the meta group that the node began with its own system account, if it has started since
         moved[f"{storage}/jetstream/{own}"] = f"{storage}.{own}"
@@ -226,13 +296,24 @@ def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[Strea
 
 
 def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Iterable[StreamKey]) -> Iterator[Command]:
-    """Yield the commands that restore streams, each on the host that has its backup."""
+    """Yield the commands that restore streams, each on the host that has its backup.
+
+    Accounts of two identities are matched by their names. A stream whose name is then in use stays in its backup.
+    """
+    taken = {(owner(cluster, key.account), key.name) for key in _streams_of(cluster, (source,))}
     held = {name: held_streams(_node(cluster, name)) for name in targets}
     every = tuple(streams)
     for key in every[:_MOST_STREAMS]:
         holder = next(name for name, there in held.items() if key in there)
+        account = owner(cluster, key.account)
+        if (account, key.name) in taken:
+            yield from step(
+                f"Account {account} has another {key.name}. That of {holder} stays in its backup", node=holder
+            )
+            continue
+        taken.add((account, key.name))
         yield from step(
-            f"Restore, with credentials that {source} accepts for account {owner(cluster, key.account)}",
+            f"Restore, with credentials that {source} accepts for account {account}",
             restore_stream(cluster, key),
             node=holder,
             account=key.account,

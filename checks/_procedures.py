@@ -12,6 +12,8 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     Command,
+    Copies,
+    Discard,
     Evidence,
     Iterable,
     Iterator,
@@ -40,11 +42,11 @@ from ._commands import (
     STOP,
     WAIT,
     copy_files,
-    edit_stream,
     is_host,
     nats,
     open_file,
     option,
+    scale,
     with_action,
 )
 from ._former_names import former_name
@@ -75,6 +77,12 @@ def step(text: str, *commands: Command, node: str | None = None, account: str | 
         replace(command, comment=text, node=node if node is not None else command.node, account=account)
         for command in (commands or (Command(()),))
     )
+
+
+def discard(node: Node, streams: Iterable[StreamKey], source: Node | None = None) -> Discard:
+    """Return the copies that a node gives up, for the command that does it: every remedy is checked by them."""
+    keys = tuple(sorted((key.account, key.name) for key in streams))
+    return Discard(keys, node.name, source.name if source is not None else None)
 
 
 def parent(path: str) -> str:
@@ -190,13 +198,17 @@ def store_aside(cluster: Cluster, node: Node) -> str:
     return aside(cluster, f"{storage_of(node)}/storage" if _is_volume(node) else storage_of(node))
 
 
-def move_store_aside(node: Node, kept: str) -> Iterator[Command]:
-    """Yield the commands that move the store of a node to ``kept``. A mount point cannot be renamed."""
+def move_store_aside(node: Node, kept: str, discards: Discard | None) -> Iterator[Command]:
+    """Yield the commands that move the store of a node to ``kept``. A mount point cannot be renamed.
+
+    ``discards`` are its streams that the procedure does not bring back.
+    """
     storage, below = storage_of(node), ""
     if _is_volume(node):
         below = "/jetstream"
         yield Command(("sudo", "mkdir", path_argument(kept)), node.name)
-    yield Command(("sudo", "mv", "-T", path_argument(storage + below), path_argument(kept + below)), node.name)
+    move = ("sudo", "mv", "-T", path_argument(storage + below), path_argument(kept + below))
+    yield Command(move, node.name, discards=discards)
 
 
 def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[Command]:
@@ -243,11 +255,24 @@ def _put_back(cluster: Cluster, holder: Node, saved: str, keys: Iterable[StreamK
 
 def copy_store(source: Node, target: Node, *, kept: str = "") -> Iterator[Command]:
     """Yield the commands that replace one store by a copy of another; the former one is moved to ``kept``."""
+    replaced = _replaced_by(source, target)
     if _is_volume(target):
-        yield from move_store_aside(target, kept) if kept else ()
+        yield from move_store_aside(target, kept, replaced) if kept else ()
         yield from copy_directory(source, target, f"{storage_of(source)}/jetstream", f"{storage_of(target)}/jetstream")
     else:
-        yield from copy_directory(source, target, storage_of(source), storage_of(target), kept=kept)
+        first, *rest = copy_directory(source, target, storage_of(source), storage_of(target), kept=kept)
+        yield from (replace(first, discards=replaced) if kept else first, *rest)
+
+
+def _replaced_by(source: Node, target: Node) -> Discard:
+    return discard(target, held_streams(target) & held_streams(source), source)
+
+
+def can_replace_others(cluster: Cluster, name: str) -> bool:
+    """Return whether the store of a node is known to have all messages of the replicated streams of all others."""
+    source = _node(cluster, name)
+    others = (_replaced_by(source, node) for node in cluster.nodes if node is not source)
+    return has_every_replicated(cluster, name) and Copies(cluster).cost(others).is_free
 
 
 def copy_directory(source: Node, target: Node, here: str, there: str, *, kept: str = "") -> Iterator[Command]:
@@ -333,22 +358,35 @@ def back_up_and_restore(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ..
         WAIT,
         Command(("sleep", "10" if is_new else "40")),
     )
-    restored: set[StreamKey] = set()
+    sources = _longest_copies(cluster, held)
     for name, streams in held.items():
-        again = tuple(key for key in streams if key in restored)
-        commands += _restored(cluster, name, tuple(key for key in streams if key not in restored))
-        if again:
-            commands += step(
-                f"The backup on {name} has another copy of {listing(key.name for key in again)}. Compare both"
-            )
-        restored.update(streams)
-    count = len(restored)
+        commands += _restored(cluster, name, tuple(key for key in streams if sources[key] == name))
+        for source in held:
+            if again := [key for key in streams if sources[key] == source != name]:
+                commands += step(
+                    f"The backup on {name} has another copy of {listing(key.name for key in again)}. Compare both",
+                    Command((), discards=discard(_node(cluster, name), again, _node(cluster, source))),
+                )
+    count = len(sources)
     return Remedy(
         f"Back up {plural(count, 'stream')} of {listing(held)}, and restore {verb(count, 'it', 'them')} into the "
         "cluster",
         tuple(commands),
         Risk.DISRUPTIVE,
     )
+
+
+def _longest_copies(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]]) -> dict[StreamKey, str]:
+    """Return the node to restore each stream from: the one with the highest sequence, else the first one."""
+    best: dict[StreamKey, tuple[int, str]] = {}
+    for name, streams in held.items():
+        server = _node(cluster, name).jetstream
+        states = server.value.streams if isinstance(server, Seen) else ()
+        last = {StreamKey(each.account, each.config.name): each.last_sequence for each in states}
+        for key in streams:
+            if key not in best or last.get(key, 0) > best[key][0]:
+                best[key] = last.get(key, 0), name
+    return {key: name for key, (_, name) in best.items()}
 
 
 def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, is_new: bool) -> Iterator[Command]:
@@ -400,14 +438,16 @@ def own_server(cluster: Cluster, name: str) -> tuple[str, ...]:
 
 
 def _with_empty_stores(cluster: Cluster, stopped: tuple[str, ...]) -> Iterator[Command]:
-    """Yield the commands that move every store aside and start all nodes."""
+    """Yield the commands that move every store aside and start all nodes; those of ``stopped`` are backed up."""
     name = stopped[0]
     for node in cluster.nodes:
         if isinstance(node.store, Seen):
             yield from step(
                 "5. Start all nodes with empty stores",
                 *((STOP,) if node.name not in stopped else ()),
-                *move_store_aside(node, store_aside(cluster, node)),
+                *move_store_aside(
+                    node, store_aside(cluster, node), None if node.name in stopped else _whole_store(cluster, node.name)
+                ),
                 node=node.name,
             )
         if _has_other_identity(node, _node(cluster, name)):
@@ -458,7 +498,7 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
         for key in streams[:_MOST_STREAMS]:
             commands += step(
                 f"3. Add replicas, with credentials of account {_owner(cluster, key.account)}",
-                edit_stream(key.name, "--replicas", wanted),
+                scale(key.account, key.name, wanted),
                 account=key.account,
             )
         if len(streams) > _MOST_STREAMS:
@@ -536,7 +576,10 @@ def use_former_store(cluster: Cluster, paths: Mapping[str, str]) -> Remedy:
     setting = {
         name: step(
             f"2. Set jetstream.store_dir to {parent(paths[name])}",
-            open_file(f"{_directory(cluster.node(name))}nats.config", change=_store_dir(parent(paths[name]))),
+            replace(
+                open_file(f"{_directory(cluster.node(name))}nats.config", change=_store_dir(parent(paths[name]))),
+                discards=_whole_store(cluster, name),
+            ),
             node=name,
         )
         for name in names
@@ -547,6 +590,11 @@ def use_former_store(cluster: Cluster, paths: Mapping[str, str]) -> Remedy:
         _while_stopped(setting),
         Risk.DISRUPTIVE,
     )
+
+
+def _whole_store(cluster: Cluster, name: str) -> Discard:
+    node = _node(cluster, name)
+    return discard(node, held_streams(node))
 
 
 def _has_two_histories(cluster: Cluster, names: tuple[str, ...]) -> bool:
@@ -591,7 +639,7 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
         mount, store = places[name]
         kept, point, path = (path_argument(each) for each in (aside(cluster, mount), mount, store))
         mounting[name] = (
-            Command(("sudo", "mv", "-T", path, kept)),
+            Command(("sudo", "mv", "-T", path, kept), discards=_whole_store(cluster, name)),
             Command(("sudo", "mount", point)),
             Command(("sudo", "sh", "-c", _FILL, "sh", path, kept)),
         )
@@ -629,6 +677,7 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
                 path_argument(f"{storage}/jetstream/{key.account}/streams/{key.name}"),
                 path_argument(f"{store_aside(cluster, _node(cluster, name))}-{key.name}"),
                 path_argument(f"{former}/{key.account}/streams/{key.name}"),
+                discard(_node(cluster, name), (key,)),
             )
             for key in streams[:_MOST_STREAMS]
         )
@@ -637,8 +686,11 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
             STOP,
             *(
                 command
-                for here, kept, there in moves
-                for command in (Command(("sudo", "mv", "-T", here, kept)), Command(("sudo", "cp", "-a", there, here)))
+                for here, kept, there, discards in moves
+                for command in (
+                    Command(("sudo", "mv", "-T", here, kept), discards=discards),
+                    Command(("sudo", "cp", "-a", there, here)),
+                )
             ),
             PREPARED_START,
             node=name,
@@ -735,7 +787,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
         if wanted.get(key, 1) > 1:
             commands += step(
                 f"9. Add the replicas, with credentials of account {_owner(cluster, key.account)}",
-                edit_stream(key.name, "--replicas", wanted[key]),
+                scale(key.account, key.name, wanted[key]),
                 account=key.account,
             )
     if len(streams) > _MOST_STREAMS:
@@ -836,6 +888,21 @@ def restore_by_hand(node: Node, keys: str, former: str) -> Remedy:
     )
 
 
+def rejoin(node: Node) -> Remedy:
+    """Prepare the return of a node that runs alone. The next report knows which streams its start would delete."""
+    return Remedy(
+        f"Restore the cluster block in nats.config on {node.name}. Do not restart it yet. Run symphony-doctor again "
+        "with the directories of all nodes: it names the streams that you must save first",
+        on_each((node.name,), open_file(f"{_directory(node)}nats.config")),
+    )
+
+
+def replicas_of(cluster: Cluster, node: Node) -> Discard:
+    """Return what a node gives up with its Raft logs: the leader of each replicated stream then overrules its copy."""
+    held = (each for each in cluster.streams if node.name in each.listed_by and each.config.num_replicas > 1)
+    return discard(node, (StreamKey(each.account, each.name) for each in held))
+
+
 def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream], right: tuple[str, ...]) -> Remedy:
     """Let a node get streams anew from the nodes in ``right``: its own copies and its Raft logs are moved aside.
 
@@ -849,14 +916,13 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream], right: 
         f"{store}/{each.account}/streams/{each.name}": f"{kept}/{each.name}-{each.account[:8]}" for each in every
     }
     return Remedy(
-        f"If {verb(len(every) * len(right), 'the copy', 'the copies')} on {listing(right)} "
-        f"{verb(len(every) * len(right), 'is', 'are')} correct, move {verb(len(every), 'the copy', 'the copies')} on "
-        f"{node.name} aside",
+        f"Move {verb(len(every), 'the copy', 'the copies')} on {node.name} aside, and keep "
+        f"{verb(len(every) * len(right), 'the copy', 'the copies')} on {listing(right)}",
         (
             *step(f"1. Stop only {node.name}", STOP, node=node.name),
             *step(
                 "2. Move its copies and its Raft logs aside",
-                Command(("sudo", "mkdir", path_argument(kept))),
+                Command(("sudo", "mkdir", path_argument(kept)), discards=replicas_of(cluster, node)),
                 *(
                     Command(("sudo", "mv", path_argument(here), path_argument(there)))
                     for here, there in folders.items()
@@ -904,14 +970,17 @@ def form_again(cluster: Cluster, nodes: Iterable[Node]) -> Remedy:
 
 def refill(cluster: Cluster, stream: Stream) -> Remedy:
     """Make the replicas of a stream anew from the copy of its leader, without a restart."""
+    # new replicas of an interest stream drop what arrives before they have its consumers
+    is_interest = stream.config.shown.get("retention", "").strip('"') == "interest"
     # a server that is given the stream again before it has deleted its copy keeps the old messages
     return Remedy(
-        "Scale the stream to 1 replica, which deletes the other copies, and then back. Use credentials of account "
-        f"{_owner(cluster, stream.account)}",
+        f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back. "
+        + ("Stop its publishers first. " if is_interest else "")
+        + f"Use credentials of account {_owner(cluster, stream.account)}",
         (
-            edit_stream(stream.name, "--replicas", 1),
+            replace(scale(stream.account, stream.name, 1), account=stream.account),
             Command(("sleep", "10")),
-            edit_stream(stream.name, "--replicas", stream.config.num_replicas),
+            replace(scale(stream.account, stream.name, stream.config.num_replicas), account=stream.account),
         ),
         Risk.DISRUPTIVE,
     )

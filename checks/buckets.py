@@ -36,6 +36,7 @@ from ._wording import AT_RISK, account_words
         # empty buckets must not take the place of those that can still be saved
         *(Because(each.code, Same.CLUSTER) for each in AT_RISK),
         Because("DL006", Same.CLUSTER),
+        Because("DL007", Same.CLUSTER),
         Because("QU001", Same.CLUSTER),
         Because("ID004", Same.CLUSTER),
         Because("JS006", Same.CLUSTER),

@@ -15,15 +15,20 @@ from symphony_doctor.api import (
     Iterable,
     Iterator,
     Kind,
+    Log,
+    LogEvent,
     LogKind,
+    Mapping,
     Missing,
     Node,
+    Position,
     Prediction,
     Remedy,
     Risk,
     Same,
     Seen,
     Severity,
+    Store,
     StreamKey,
     Subject,
     check,
@@ -31,19 +36,23 @@ from symphony_doctor.api import (
     known,
     on_each,
     peer_id,
+    will_be_clustered,
 )
 
 from ._commands import PREPARED_START
+from ._identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
 from ._procedures import (
     adopt,
     back_up_and_restore,
     bring_back,
+    can_replace_others,
     copy_storage,
     has_every_replicated,
     keep_name,
     keep_system_account,
     move_store,
     put_back_single_copies,
+    rejoin,
     restore_named_storage,
     restore_storage,
     start_in_order,
@@ -53,6 +62,9 @@ from ._wording import DIVIDED, listing, plural, verb
 
 _MOST_ACCOUNTS = 5
 """Accounts whose directories are searched for."""
+
+_CLOCKS = 2.0
+"""Seconds by which the clocks of two nodes can differ."""
 
 _MOST_EVIDENCE = 200
 """Streams that one finding names in its evidence."""
@@ -83,7 +95,8 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     with empty stores and restore the streams. A server that runs alone does not load streams with several replicas:
     save their directories, create the streams again with one replica, and put the directories back while all nodes are
     stopped. To turn a single instance into a cluster, use `symphony-doctor join`: it does all of this and keeps all
-    streams.
+    streams. If the nodes have different identities, choose the node whose data stays, and name it first. The data of
+    the others is moved aside.
 
     Verify: `nats server report jetstream` lists the streams, and they have replicas on all nodes.
     """
@@ -100,6 +113,8 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not running
         else "within 30 s after the start, or at the next restart"
     )
+    kept, foreign = kept_and_foreign(cluster)
+    is_choice = not {*names}.isdisjoint(kept) and not {*names}.isdisjoint(foreign)
     yield Finding(
         title=f"{plural(len(streams), 'stream')} on {listing(names)} will be deleted: the meta group does not know "
         f"{verb(len(streams), 'it', 'them')}",
@@ -109,7 +124,8 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
             f"Do not start {verb(len(running), 'it', 'them')} before the streams are saved."
             if running
             else f"Do not start {listing(names)} before the streams are saved."
-        ),
+        )
+        + (" These nodes have different identities, so their data cannot be merged." if is_choice else ""),
         subject=Subject("node", ", ".join(names)),
         nodes=names,
         evidence=tuple(
@@ -117,15 +133,36 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
             for name in names
             for entry in _evidence(name, _place(cluster.node(name)), "assigned by the meta group", at_risk[name])
         )[:_MOST_EVIDENCE],
-        remedies=_saved(cluster, names, streams),
+        remedies=_saved(cluster, names, streams, kept, foreign),
+        decision=choice_of_data(cluster, names) if is_choice else "",
     )
 
 
-def _saved(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> tuple[Remedy, ...]:
-    """Choose the procedure: one server alone loads no replicated stream."""
+def _saved(
+    cluster: Cluster,
+    names: tuple[str, ...],
+    streams: tuple[StreamKey, ...],
+    kept: tuple[str, ...],
+    foreign: tuple[str, ...],
+) -> tuple[Remedy, ...]:
+    """Choose the procedure: one server alone loads no replicated stream.
+
+    ``foreign`` are the nodes with another operator than ``kept``: their accounts will not exist in the cluster.
+    """
     former = keep_system_account(cluster, names)
     if former:
         return former
+    is_new = not Prediction(cluster).assignments
+    own = tuple(name for name in names if name not in foreign)
+    if not own:
+        return (share_identity(cluster, kept, foreign),)
+    if own != names:
+        primary = source_of(cluster, own)
+        if len(own) == 1 and (places := join_arguments(cluster, primary)) is not None:
+            return (keep_one(cluster, primary, (name for name in names if name in foreign), places),)
+        if is_new:
+            held_there = {key for name in own for key in held_streams_of(cluster, name)}
+            names, streams = own, tuple(key for key in streams if key in held_there)
     replicated = {
         StreamKey(each.account, each.name)
         for node in cluster.nodes
@@ -139,7 +176,6 @@ def _saved(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, .
     held = {name: tuple(key for key in streams if key in keys) for name, keys in on_disk.items()}
     # where a stream is on several nodes, it is restored from the one with most of them
     most = sorted(filter(held.get, held), key=lambda name: (-len(held[name]), name))
-    is_new = not Prediction(cluster).assignments
     remedy = back_up_and_restore(cluster, {name: held[name] for name in most}, is_new=is_new)
     if is_new and len(most) == 1 and cluster.size > 1:
         # the doctor can do it without a backup, as `symphony-doctor join` does
@@ -225,10 +261,11 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _newest_first(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
-    """Return nodes by the time of the last message in their stores."""
+    """Return nodes by the state of the meta group in their stores, then by the time of the last message."""
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
     written = {name: max((each.written_at for each in stores[name].positions), default=0.0) for name in names}
-    return tuple(sorted(written, key=lambda name: (-written[name], name)))
+    index = {name: each.meta.value.index if isinstance(each.meta, Seen) else 0 for name, each in stores.items()}
+    return tuple(sorted(written, key=lambda name: (-index[name], -written[name], name)))
 
 
 def _outvoted(cluster: Cluster, prediction: Prediction) -> Iterator[Finding]:
@@ -500,60 +537,103 @@ def _is_single(cluster: Cluster, key: StreamKey) -> bool:
 def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[Finding | Gap]:
     """The stores are from different times: the newest data would be rolled back.
 
-    What it means: the newest messages are only on a minority of the replicas, for example after a restore from backups
-    of different times. After the start the majority decides, and the newest messages are deleted.
+    What it means: the newest messages or streams are only on a minority of the nodes, for example after a restore from
+    backups of different times. After the start the majority decides, and they are deleted.
 
-    How it is seen: the doctor compares the last message of up to 20 replicated streams in each store. It does this only
-    while no server runs.
+    How it is seen: a node has a stream that the state of the meta group on most disks does not know yet. Or the last
+    message of a stream is neither in the store nor in the Raft log of most replicas, or is more than seconds_apart
+    newer than theirs. The doctor compares the last message of up to 20 replicated streams, and only while less than a
+    majority of the servers runs.
 
     What else it could be: copies that were made while the servers were running.
 
-    By hand: copy storage/ of the newest node to all others before the first start.
+    By hand: copy storage/ of the newest node to all others before the first start. If another node has newer messages
+    of some streams, or may have, start the nodes one at a time instead, from the newest store to the oldest.
 
     Verify: the last sequence of every stream is that of the newest copy.
     """
     yield from _gaps(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
-    if any(node.is_up for node in cluster.nodes):
+    if sum(node.is_up for node in cluster.nodes) >= cluster.majority:
         return
-    newest: dict[str, list[StreamKey]] = {}
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
-    held: dict[StreamKey, dict[str, tuple[int, float]]] = {}
-    for name, store in stores.items():
-        for each in store.positions:
-            key = StreamKey(each.account, each.stream)
-            held.setdefault(key, {})[name] = (each.last_sequence, each.written_at)
-    replicas = {StreamKey(stream.account, stream.name): stream.config.num_replicas for stream in cluster.streams}
-    for key, positions in held.items():
-        # what the majority agrees on is the newest that at least that many have
-        needed = replicas.get(key, len(positions)) // 2 + 1
-        ranked = sorted(positions.items(), key=lambda item: item[1], reverse=True)
-        if len(ranked) < needed:
-            continue
-        name, (last, at) = ranked[0]
-        agreed, agreed_at = ranked[needed - 1][1]
-        if last > agreed and at - agreed_at > seconds_apart:
-            newest.setdefault(name, []).append(key)
+    newest: dict[str, dict[StreamKey, tuple[EvidenceEntry, ...]]] = {}
+    for name, key, evidence in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
+        # a server that runs takes part in the next election
+        if not any(node.is_up for node in cluster.nodes if node.name == name):
+            newest.setdefault(name, {})[key] = evidence
     if not newest:
         return
     model = max(newest, key=lambda name: (len(newest[name]), name))
     others = tuple(name for name in sorted(stores) if name != model)
+    streams = tuple(sorted(newest[model]))
     yield Finding(
         title=f"The stores are from different times: the newest data is only on {model}",
         detail=f"Do not start the nodes yet. {listing(others)} would outvote {model}, "
-        "and its newest messages would be deleted.",
+        f"and its newest messages of {_names(streams)} would be deleted.",
         subject=Subject("cluster", "storage"),
         nodes=(model,),
-        evidence=tuple(
-            EvidenceEntry(name, stores[name].path, f"{key.name} up to {held[key][model][0]}", f"up to {last}")
-            for key in sorted(newest[model])[:_MOST_EVIDENCE]
-            for name, (last, _) in sorted(held[key].items())
-        ),
+        evidence=tuple(entry for key in streams[:_MOST_EVIDENCE] for entry in newest[model][key]),
         remedies=(
             copy_storage(cluster, model, others)
-            if has_every_replicated(cluster, model)
+            if can_replace_others(cluster, model)
             else start_in_order(cluster, _newest_first(cluster, stores)),
         ),
     )
+
+
+_Newer = tuple[str, StreamKey, tuple[EvidenceEntry, ...]]
+"""A node, a stream of which it has more than a majority, and the evidence."""
+
+
+def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart: float) -> Iterator[_Newer]:
+    """Yield the streams whose last message a majority of the replicas has never received."""
+    held: dict[StreamKey, dict[str, Position]] = {}
+    for name, store in stores.items():
+        for each in store.positions:
+            held.setdefault(StreamKey(each.account, each.stream), {})[name] = each
+    for key, positions in held.items():
+        stream = cluster.stream(key.account, key.name)
+        replicas = stream.config.num_replicas if stream is not None else len(positions)
+        name, newest = max(positions.items(), key=lambda item: (item[1].last_sequence, item[1].written_at))
+        # where acknowledgements remove messages, the last one on a disk need not be the last one that arrived
+        is_kept = stream is not None and stream.config.shown.get("retention", "limits").strip('"') == "limits"
+        lacking = [each for each in positions.values() if _lacks(each, newest, seconds_apart, is_kept=is_kept)]
+        if 2 * len(lacking) > replicas > 1:
+            expected = f"{key.name} up to {newest.last_sequence}"
+            ends = sorted((other, each.last_sequence) for other, each in positions.items())
+            yield name, key, tuple(EvidenceEntry(at, stores[at].path, expected, f"up to {last}") for at, last in ends)
+
+
+def _lacks(copy: Position, newest: Position, seconds_apart: float, *, is_kept: bool) -> bool:
+    """Return whether a replica has the newest message neither in its store nor in its Raft log."""
+    if copy.last_sequence >= newest.last_sequence:
+        return False
+    is_older = copy.last_sequence > 0 and newest.written_at - copy.written_at > seconds_apart
+    return is_older or (is_kept and copy.logged_at is not None and copy.logged_at < newest.written_at - _CLOCKS)
+
+
+def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_Newer]:
+    """Yield the streams that were created after the state of the meta group that a majority has."""
+    metas = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
+    ranked = sorted(metas, key=lambda name: -metas[name].index)
+    if not ranked or len({each.system_account for each in metas.values()}) > 1:
+        return
+    first, needed = ranked[0], metas[ranked[0]].size // 2 + 1
+    if len(ranked) < needed or (agreed := metas[ranked[needed - 1]]).assignments is None:
+        return
+    later = {StreamKey(each.account, each.stream) for each in metas[first].assignments or ()}
+    later -= {StreamKey(each.account, each.stream) for each in agreed.assignments}
+    for name in ranked[: needed - 1]:
+        # a server creates the directory only after a majority has stored the assignment
+        for key in later & held_streams_of(cluster, name):
+            yield (
+                name,
+                key,
+                tuple(
+                    EvidenceEntry(other, stores[other].path, f"{key.name} is known, as on {name}", "not known yet")
+                    for other in ranked[needed - 1 :]
+                ),
+            )
 
 
 @check("DL006", name="streams-deleted", severity=Severity.ERROR, needs=(Kind.LOG,), protects_data=True)
@@ -564,8 +644,9 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     deleted them. See DL001 for the causes.
 
     How it is seen: 'Detected orphaned stream' in the node's log, after 'JetStream cluster bootstrapping' or after the
-    server ran alone. Streams that exist again are not reported, nor are those that were deleted on purpose while a node
-    was down.
+    server ran alone. From 2.15 on, a server can delete a stream without that line. So a stream also counts if the log
+    shows that it was created while the node ran alone, and the node no longer has it. Streams that exist again are not
+    reported, nor are those that were deleted on purpose while a node was down.
 
     What else it could be: a test installation that was set up again over old directories.
 
@@ -583,10 +664,8 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
             events := [
                 event
                 for log in seen.value
-                for event in log.events
-                if event.kind is LogKind.STREAM_DELETED
-                and event.peer == NEW_META_GROUP
-                and StreamKey(*_split(event.about)) not in existing
+                for event in _deletions(cluster.node(name), log)
+                if StreamKey(*_split(event.about)) not in existing
             ]
         )
     }
@@ -612,6 +691,16 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
 
 
+def _deletions(node: Node | None, log: Log) -> Iterator[LogEvent]:
+    """Yield the streams that a log reports as deleted, and those that are deleted unless the node still has them."""
+    logged = {
+        each.about: each for each in log.events if each.kind is LogKind.STREAM_DELETED and each.peer == NEW_META_GROUP
+    }
+    yield from logged.values()
+    if node is not None and isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None:
+        yield from (each for each in log.made_alone if each.about not in logged)
+
+
 def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:
     """Look for other directories of these accounts' streams: it reads only."""
     return Remedy(
@@ -624,6 +713,55 @@ def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:
             ),
         ),
     )
+
+
+@check(
+    "DL007",
+    name="runs-alone",
+    severity=Severity.CRITICAL,
+    needs=(Kind.JETSTREAM, Kind.STREAM_DIRECTORIES),
+    explained_by=(Because("DL001", Same.NODES),),
+    protects_data=True,
+)
+def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node of a cluster runs without its cluster: it does not serve its replicated streams.
+
+    What it means: a server without a cluster block does not load streams with several replicas (error 10074). They are
+    still on its disk. Streams that clients create now are unknown to the meta group. The server deletes them within 30
+    seconds after it has joined the cluster again.
+
+    How it is seen: the server reports no meta group, and its store has streams with several replicas that it does not
+    list.
+
+    What else it could be: a cluster was reduced to one node before all streams were scaled to 1 replica. The repair is
+    the same: start the cluster again, and scale them.
+
+    By hand: restore the cluster block of the node. Run the doctor before you restart it: DL001 then names the
+    streams that were created meanwhile, and has the steps that keep them.
+
+    Verify: `nats server report jetstream` lists the node, and `nats stream ls -a` lists all streams.
+    """
+    yield from _gaps(cluster, Kind.JETSTREAM, Kind.STREAM_DIRECTORIES)
+    for node in cluster.nodes:
+        server, directories = node.jetstream, node.stream_directories
+        if isinstance(server, Missing) or isinstance(directories, Missing) or server.lacking is not None:
+            continue
+        if not server.value.enabled or server.value.meta is not None or will_be_clustered(node, cluster):
+            continue
+        served = {StreamKey(each.account, each.config.name) for each in server.value.streams}
+        replicated = (each for each in directories.value if each.config is not None and each.config.num_replicas > 1)
+        idle = tuple(sorted({StreamKey(each.account, each.name) for each in replicated} - served))
+        if idle:
+            yield Finding(
+                title=f"{node.name} runs without its cluster, and does not serve "
+                f"{plural(len(idle), 'replicated stream')}",
+                detail=f"{_names(idle)} {verb(len(idle), 'is', 'are')} still on its disk. Do not create streams on "
+                f"{node.name}: the server deletes them within 30 s after it joins the cluster again.",
+                subject=Subject("node", node.name),
+                nodes=(node.name,),
+                evidence=_evidence(node.name, directories.where, "served by the cluster", idle),
+                remedies=(rejoin(node),),
+            )
 
 
 def _gaps(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:

@@ -15,7 +15,6 @@ from symphony_doctor.api import (
     Missing,
     Node,
     OperatorIdentity,
-    Prediction,
     Reason,
     Remedy,
     Same,
@@ -25,12 +24,10 @@ from symphony_doctor.api import (
     check,
     groups,
     known,
-    path_argument,
-    pod_of,
 )
 
 from ._commands import READ_ALL
-from ._identities import group_to_keep, has_unknown_data, share_identity, source_of, weight
+from ._identities import group_to_keep, has_unknown_data, join_arguments, share_identity, source_of, weight
 from ._wording import differing, listing, plural, short_key, side_by_side, token_words, usual, verb
 
 _WIZARD = Because("ID004", Same.NODES)
@@ -254,23 +251,14 @@ def _login(node: Node) -> Evidence[object]:
 
 
 def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
-    """Return the command that does the same, with its plan first.
-
-    It needs the directories of all nodes, and does not take over the meta group of a cluster that lost its quorum.
-    """
-    places = {
-        node.name: node.directory if node.directory.startswith("ssh://") else path_argument(node.directory)
-        for node in cluster.nodes
-        if node.directory and pod_of(node) is None
-    }
-    unknown = has_unknown_data(cluster, places)
-    if len(places) < cluster.size or cluster.foreign_servers or Prediction(cluster).assignments or unknown:
+    """Return the command that does the same, with its plan first."""
+    places = join_arguments(cluster, primary)
+    if places is None:
         return ()
-    others = (place for name, place in places.items() if name != primary)
     return (
         Remedy(
             f"Use `symphony-doctor join` to give all nodes the identity and data of {primary}. Check its plan first",
-            (Command(("symphony-doctor", "join", places[primary], *others, "--dry-run")),),
+            (Command(("symphony-doctor", "join", *places, "--dry-run")),),
         ),
     )
 
@@ -282,6 +270,8 @@ def _why_kept(cluster: Cluster, kept: tuple[str, ...], odd: tuple[str, ...], mod
             f"The doctor could not read the data of {listing(unknown)}. Do not replace an identity before you know it."
         )
     held, others = weight(cluster, kept), weight(cluster, odd)
+    if held[:2] == others[:2] and held > others:
+        return f"Keep the identity of {model}, which has the most messages."
     if held > others:
         return f"Keep the identity of {model}, which has the most data ({plural(held[1], 'stream')})."
     if 2 * len(kept) > len(kept) + len(odd):

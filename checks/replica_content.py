@@ -2,33 +2,39 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
+    Copies,
     EvidenceEntry,
     Finding,
     Gap,
     Iterator,
     Kind,
     Node,
-    Prediction,
+    Remedy,
+    Risk,
     Same,
     Seen,
     Severity,
     Stream,
-    StreamKey,
-    StreamState,
     Subject,
+    Vote,
     check,
     known,
     quorum_of,
 )
 
-from ._procedures import fetch_again
-from ._wording import DIVIDED, by_server_name, listing, plural, verb
+from ._commands import nats, option
+from ._procedures import fetch_again, refill, replicas_of
+from ._wording import DIVIDED, account_words, listing, verb
 
 _MOST_EVIDENCE = 50
 """Streams that a finding names in its evidence."""
+
+_MOST_REMEDIES = 5
+"""Streams that a finding has a remedy of their own for: the next report has the next ones."""
 
 
 @check(
@@ -40,20 +46,24 @@ _MOST_EVIDENCE = 50
     compares=True,
 )
 def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """A replica of a stream has different messages than its leader, and does not synchronise.
+    """The replicas of a stream have different messages, and do not synchronise.
 
-    What it means: clients read different data, depending on the server. When the leader restarts, the other copy can
-    become the leader: the messages that only the present leader has are then deleted. This happens after some nodes
-    were restored from a backup, or when a node comes back that had run alone.
+    What it means: clients read different data, depending on the server. When a server restarts, the leader's copy can
+    replace its own: the messages that the leader lacks are then deleted. This happens after a disk lost a part of a
+    file, after some nodes were restored from a backup, or when a node comes back that had run alone.
 
-    How it is seen: number of messages, last sequence and time of the last message on each server (JSZ). The copy is
-    longer than the leader's and its last message is older; or two healthy servers differ while nothing is written,
-    by --samples 2 or because the last message is a minute old.
+    How it is seen: sequences, number of messages, gaps (num_deleted) and time of the last message on each server (JSZ).
+    Two healthy servers differ while nothing is written, by --samples 2 or because the last message is a minute old. Or
+    a copy has removed more messages than another one that is at least as far, which also shows while clients write.
+    Or a copy is longer than the leader's and its last message is older. The finding names the copy that lacks messages,
+    also if it is the leader's. If each copy has messages of its own, it names the minority.
 
-    What else it could be: a replica that is catching up is not reported: see JS003.
+    What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
+    have missed a deletion. Those messages then come back with the repair.
 
-    By hand: decide which copy is right. If it is the leader's, stop the other node, move its copy and its Raft logs
-    aside, and start it. Reapplying the configuration or restarting the node does not help.
+    By hand: let a node with all messages lead. Stop the other node, move its copy and its Raft logs aside, and start
+    it. Reapplying the configuration or restarting the node does not help. If each copy has messages of its own, decide
+    first which one stays.
 
     Verify: `nats stream info STREAM` shows every replica current, and `symphony-doctor run` shows no JS016.
     """
@@ -61,57 +71,82 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     _, gaps = known(cluster, lambda node: node.health)
     yield from gaps
-    nodes = by_server_name(cluster)
-    for name, keys in sorted(Prediction(cluster).diverged.items()):
-        streams = [found for key in keys if (found := cluster.stream(key.account, key.name)) is not None]
-        if name in nodes and streams:
-            yield _finding(cluster, nodes[name], streams)
+    copies = Copies(cluster)
+    for node in cluster.nodes:
+        votes = [vote for vote in copies.votes if any(copy.node == node.name for copy in vote.odd)]
+        if votes:
+            yield _finding(cluster, copies, node, votes)
 
 
-def _finding(cluster: Cluster, node: Node, streams: list[Stream]) -> Finding:
-    leaders = tuple(
-        dict.fromkeys(each.state.leader for each in streams if each.state is not None and each.state.leader)
-    )
-    leads = node.peer_name in leaders
-    right = tuple(each.name for each in cluster.nodes if each is not node) if leads else leaders
-    copies = {StreamKey(each.account, each.config.name): each for each in node.jetstream.get().streams}
+def _finding(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> Finding:
+    names = dict.fromkeys(vote.stream.name for vote in votes)
+    kept = tuple(sorted({copy.node for vote in votes for copy in vote.kept}))
+    streams = f"{verb(len(votes), 'Stream', 'Streams')} {listing(names)}"
+    leads = any(vote.leader == node.name for vote in votes)
+    contested = dict.fromkeys(vote.stream.name for vote in votes if vote.is_contested)
+    if contested:
+        others = "the leader" if all(vote.is_leader_kept for vote in votes) else "most other nodes"
+        title = f"{streams} {verb(len(votes), 'has', 'have')} different messages on {node.name} than on {others}"
+    else:
+        title = f"{streams} {verb(len(votes), 'lacks', 'lack')} messages on {node.name}"
+    leaders = dict.fromkeys(vote.leader for vote in votes)
+    needed = leaders if all(vote.is_leader_kept for vote in votes) else kept
     return Finding(
-        title=f"{verb(len(streams), 'Stream', 'Streams')} {listing(dict.fromkeys(each.name for each in streams))} "
-        f"{verb(len(streams), 'has', 'have')} different messages on {node.name} than on "
-        f"{'most other nodes' if leads else 'the leader'}",
-        detail=f"Do not restart {listing(right)}. "
+        title=title,
+        detail=f"Do not restart {listing(needed)}. "
         + (
             f"{node.name} is the leader, and would replace the messages of the other nodes."
             if leads
-            else f"The replica on {node.name} could become the leader, and newer messages would be deleted."
+            else f"The replica on {node.name} could become the leader, and messages that it lacks would be deleted."
         ),
         subject=Subject("node", node.name),
         nodes=(node.name,),
         evidence=tuple(
-            EvidenceEntry(
-                node.name,
-                "JSZ",
-                f"{each.name} with {_content(there)}, as on {name}",
-                _content(copies[StreamKey(each.account, each.name)]),
-            )
-            for each in streams[:_MOST_EVIDENCE]
-            for name, there in _other_copy(cluster, node, each)
+            EvidenceEntry(node.name, "JSZ", f"{vote.stream.name} with {other.numbers}, as on {other.node}", own.numbers)
+            for vote in votes[:_MOST_EVIDENCE]
+            for own in vote.odd
+            if own.node == node.name
+            for other in vote.kept
         ),
-        remedies=(fetch_again(cluster, node, streams, right),) if _can_fetch(cluster, node) else (),
+        remedies=_remedies(cluster, copies, node, votes, kept),
+        decision=f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
+        if contested
+        else "",
     )
 
 
-def _other_copy(cluster: Cluster, node: Node, stream: Stream) -> Iterator[tuple[str, StreamState]]:
-    """Yield the leader's copy of a stream, or where ``node`` is the leader that of another node."""
-    if stream.state is not None and stream.state.leader and stream.state.leader != node.peer_name:
-        yield stream.state.leader, stream.state
-        return
-    yield from (
-        (other.name, copy)
-        for other in cluster.nodes
-        if other is not node and isinstance(other.jetstream, Seen)
-        for copy in other.jetstream.value.streams
-        if (copy.account, copy.config.name) == (stream.account, stream.name)
+def _remedies(
+    cluster: Cluster, copies: Copies, node: Node, votes: list[Vote], kept: tuple[str, ...]
+) -> tuple[Remedy, ...]:
+    """Choose the next step. A new replica gets its messages from the leader, so a copy that stays must lead first."""
+    # where the node leads and alone differs, its stop is enough for that
+    misled = [vote for vote in votes if not vote.is_leader_kept and len(vote.odd) > 1]
+    if not misled and _can_fetch(cluster, node):
+        own = {(vote.stream.account, vote.stream.name) for vote in votes}
+        cost = copies.cost((replicas_of(cluster, node),))
+        if all((each.stream.account, each.stream.name) in own for each in cost.conflicts):
+            return (fetch_again(cluster, node, [vote.stream for vote in votes], kept),)
+    misled = [vote for vote in votes if not vote.is_leader_kept]
+    if misled:
+        return tuple(
+            _lead(cluster, vote.stream, whole)
+            for vote in misled[:_MOST_REMEDIES]
+            if (whole := next((cluster.node(copy.node) for copy in vote.kept if copy.is_current), None)) is not None
+        )
+    # with its Raft logs the node would give up the best copy of another stream
+    return tuple(refill(cluster, vote.stream) for vote in votes[:_MOST_REMEDIES] if _can_fetch(cluster, node))
+
+
+def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:
+    """Let a node lead. The next step waits for the next report: servers before 2.11 elect any replica."""
+    options = (*option("--preferred", node.peer_name), "-f")
+    return Remedy(
+        f"Make {node.name} the leader of {stream.name}, with credentials of account "
+        f"{account_words(cluster, stream.account)}. Do not restart a node. Then run symphony-doctor again",
+        (replace(nats("stream", "cluster", "step-down", name=stream.name, options=options), account=stream.account),),
+        Risk.DISRUPTIVE,
+        "stream.move-leader",
+        (("account", stream.account), ("leader", node.peer_name), ("stream", stream.name)),
     )
 
 
@@ -120,7 +155,3 @@ def _can_fetch(cluster: Cluster, node: Node) -> bool:
     quorum = quorum_of(cluster)
     others = [each for each in cluster.nodes if each.name in quorum.members and each.is_up and each is not node]
     return len(others) >= quorum.needed and isinstance(node.system_account, Seen)
-
-
-def _content(state: StreamState) -> str:
-    return f"{plural(state.messages, 'message')} up to {state.last_sequence}"

@@ -35,6 +35,7 @@ from symphony_doctor.model.command import (
     EDITOR,
     WAIT_HEALTHY,
     Command,
+    Discard,
     Operation,
     SettingChange,
     on_each,
@@ -50,6 +51,7 @@ from symphony_doctor.model.configuration import (
 )
 from symphony_doctor.model.container_commands import pod_of, start_pod
 from symphony_doctor.model.container_files import keeps_name
+from symphony_doctor.model.copies import Copies, Copy, Vote
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
 from symphony_doctor.model.finding import (
     EvidenceEntry,
@@ -70,6 +72,7 @@ from symphony_doctor.model.jetstream import (
     MetaGroup,
     MetaPeer,
     MetaView,
+    Position,
     Replica,
     Store,
     Stream,
@@ -109,6 +112,7 @@ from symphony_doctor.model.prediction import (
     StreamKey,
     former_system_account,
     held_streams,
+    will_be_clustered,
 )
 from symphony_doctor.model.quorum import Quorum, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
@@ -235,7 +239,10 @@ __all__ = [
     "ConfiguredRoute",
     "Consumer",
     "ContainerExit",
+    "Copies",
+    "Copy",
     "Difference",
+    "Discard",
     "Disk",
     "Evidence",
     "EvidenceEntry",
@@ -283,6 +290,7 @@ __all__ = [
     "PoolServer",
     "Port",
     "PortCertificate",
+    "Position",
     "Prediction",
     "Preloaded",
     "Probe",
@@ -326,6 +334,7 @@ __all__ = [
     "Ui",
     "UiAnswer",
     "UpstreamState",
+    "Vote",
     "Wrapper",
     "cannot_start",
     "check",
@@ -351,4 +360,5 @@ __all__ = [
     "start_pod",
     "store_reason",
     "unlisted_accounts",
+    "will_be_clustered",
 ]

@@ -1,16 +1,20 @@
-"""Keeps remedies from destroying data: a step is shown only where the prediction allows it."""
+"""Keeps remedies from destroying data: a step is shown only where the prediction and the copies allow it.
+
+Repairs take their remedies from the report, so this is the one guard for printed and applied steps.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from functools import cache, partial
+from functools import cache
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.finding import Remedy
+from symphony_doctor.model.copies import Copies
+from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.prediction import Loss, Prediction
-from symphony_doctor.model.refusal import condition, operations, refusal
+from symphony_doctor.model.refusal import condition, copy_condition, copy_refusal, discards, operations, refusal
 from symphony_doctor.model.report import ReportedFinding
 
 
@@ -24,8 +28,27 @@ def safeguard(
     every = tuple(findings)
     prediction = Prediction(cluster)
     procedures = {name: each.code for each in reversed(every) if each.code in protecting for name in each.finding.nodes}
-    checked = cache(partial(_checked, prediction=prediction, procedures=procedures))
+    copies = Copies(cluster)
+    checked = cache(lambda remedy: _checked(_with_copies_kept(remedy, copies), prediction, procedures))
     return tuple(each.with_remedies(map(checked, each.finding.remedies)) for each in every)
+
+
+def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
+    """Let a remedy give up a copy only if the one that stays has all its messages, or if a person decides so."""
+    cost = copies.cost(discards(remedy.commands))
+    if cost.is_free:
+        return remedy
+    if cost.conflicts and not cost.is_choice:
+        return Remedy(copy_refusal(cost), (), refused_action=remedy.action)
+    # a destructive procedure needs a confirmation by name; an action would set its own risk
+    return replace(
+        remedy,
+        title=f"{copy_condition(cost)} Then: {remedy.title}",
+        risk=Risk.DESTRUCTIVE,
+        action=None,
+        parameters=(),
+        refused_action=remedy.action,
+    )
 
 
 def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, str]) -> Remedy:

@@ -70,6 +70,19 @@ class SettingChange(Struct, frozen=True):
     old: str = ""
 
 
+class Discard(Struct, frozen=True):
+    """Copies of streams, by account and name, that a command gives up; see ``model.copies``.
+
+    They are those of ``node``, and the copies of ``source`` take their place, else those of each stream's leader.
+    Without a node, the streams are scaled to ``replicas``.
+    """
+
+    streams: tuple[tuple[str, str], ...]
+    node: str | None = None
+    source: str | None = None
+    replicas: int = 0
+
+
 class Command(Struct, frozen=True):
     """One command line: a program and its arguments, which reach it exactly as they are here.
 
@@ -102,6 +115,8 @@ class Command(Struct, frozen=True):
     """the doctor does not know these credentials: the nats command line takes them from ``NATS_CREDS``"""
     in_background: bool = False
     """it keeps running for the commands after it, which wait a moment for its start"""
+    discards: Discard | None = None
+    """the copies of streams that it moves aside or deletes"""
 
 
 WAIT_HEALTHY: Final = Command(

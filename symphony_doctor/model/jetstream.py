@@ -120,6 +120,7 @@ class Assignment(Struct, frozen=True):
     is_mirror: bool = False
     config: StreamConfig | None = None
     """only where the servers cannot be asked for it"""
+    raft_group: str = ""
 
 
 class MetaStore(Struct, frozen=True):
@@ -138,12 +139,17 @@ class MetaStore(Struct, frozen=True):
 
 
 class Position(Struct, frozen=True):
-    """The last message of a stream in the store of one node: ``written_at`` in Unix seconds."""
+    """The last message of a stream in the store of one node: ``written_at`` in Unix seconds.
+
+    ``logged_at`` is the time of the last entry in the stream's Raft log, which can hold later messages: 0 for an empty
+    log. It is read only where most replicas lack the newest message.
+    """
 
     account: str
     stream: str
     last_sequence: int
     written_at: float
+    logged_at: float | None = None
 
 
 class StoredConsumer(Struct, frozen=True):

@@ -128,6 +128,8 @@ class Log(Struct, frozen=True):
     ``starts`` are the latest starts, and ``crashes`` those of them that followed a run without an orderly stop.
     ``loading`` are the streams that the server has begun to load since its start, by account and name: it opens its
     ports when all are loaded. ``interrupted`` are the latest starts that followed a run which ended before that.
+    ``made_alone`` are the streams that were created while the server ran without its cluster, and that it loaded when
+    it returned: it deletes them, not always with a line in the log.
     """
 
     path: str
@@ -150,6 +152,7 @@ class Log(Struct, frozen=True):
     starts: tuple[float, ...] = ()
     loading: tuple[str, ...] = ()
     interrupted: tuple[float, ...] = ()
+    made_alone: tuple[LogEvent, ...] = ()
 
     def since(self, at: float) -> Log:
         """Return it without the complaints that were last heard before a time, in Unix seconds."""

@@ -23,6 +23,7 @@ from msgspec.structs import astuple
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.copies import Copies, Vote, copy_of, is_other_history
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Position, Stream, StreamState, UnusedStore
@@ -41,13 +42,6 @@ _ACCOUNT_KEY: Final = re.compile(r"A[A-Z2-7]{55}")
 
 _YOUNG: Final = 15.0
 """Seconds after which a new stream has its leader, and its directories on all nodes."""
-
-
-_QUIET: Final = 60.0
-"""Seconds without a message after which all copies of a stream are the same."""
-
-_CLOCKS: Final = 1.0
-"""Seconds by which the times of messages can be off: leaders write their own."""
 
 
 class StreamKey(Struct, frozen=True, order=True, gc=False):
@@ -73,7 +67,7 @@ class Danger(StrEnum):
     FILES_GONE = "files gone"
     """it leads streams whose files are gone: after the start a copy without messages may decide"""
     OTHER_HISTORY = "other messages"
-    """it leads streams of which another node has other messages: after the start that copy may decide"""
+    """it leads streams whose copies differ, or has their only whole copy: after the start another copy may decide"""
     SEPARATION = "other cluster"
     """the server starts with settings with which it leaves the cluster; no stream is lost by that alone"""
 
@@ -212,11 +206,9 @@ class Prediction:
         if name in self.files_gone:
             yield Loss(name, Danger.FILES_GONE, self.files_gone[name])
         contested = tuple(
-            key
-            for key in sorted({key for keys in self.diverged.values() for key in keys})
-            if (stream := self._cluster.stream(key.account, key.name)) is not None
-            and stream.state is not None
-            and self.peer(name) == peer_id(stream.state.leader)
+            StreamKey(vote.stream.account, vote.stream.name)
+            for vote in self._votes
+            if name == vote.leader or [name] == [copy.node for copy in vote.kept]
         )
         if contested:
             yield Loss(name, Danger.OTHER_HISTORY, contested)
@@ -322,7 +314,7 @@ class Prediction:
                 continue
             behind = {replica.name for replica in leader.replicas if not replica.current}
             for name, state in self._states(stream) if behind else ():
-                if is_other_history(leader, state):
+                if is_other_history(copy_of(leader.leader, leader), copy_of(name, state)):
                     continue  # each has messages that the other lacks
                 if name in behind and state.last_sequence > leader.last_sequence and state.messages > leader.messages:
                     found.setdefault(name, []).append(StreamKey(stream.account, stream.name))
@@ -330,62 +322,17 @@ class Prediction:
 
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """Replicated streams of which a server has other messages than the leader, and will not get the same.
-
-        Where most servers agree with each other and have newer messages than the leader, it is the leader's copy.
-        """
+        """Replicated streams of which a server has a copy that lost the vote, and will not get the same messages."""
         found: dict[str, list[StreamKey]] = {}
-        earlier = Prediction(self._cluster.earlier.value) if isinstance(self._cluster.earlier, Seen) else None
-        for stream in self._cluster.streams:
-            leader, key = stream.state, StreamKey(stream.account, stream.name)
-            if leader is None or not stream.by_leader or not leader.replicas:
-                continue
-            current = {replica.name: replica.current for replica in leader.replicas}
-            differing = {
-                name: copy
-                for name, copy in self._states(stream)
-                if name in current
-                and (
-                    is_other_history(leader, copy)
-                    or (
-                        self._is_at_rest(name, stream, leader, copy, earlier)
-                        and (current[name] or copy.last_sequence > leader.last_sequence)
-                    )
-                )
-            }
-            copies = differing.values()
-            is_leaders = (
-                2 * len(differing) > len(current) + 1
-                and len(set(map(_content, copies))) == 1
-                and all(copy.last_at > leader.last_at + _CLOCKS for copy in copies)
-            )
-            for name in (leader.leader,) if is_leaders else differing:
-                found.setdefault(name, []).append(key)
-        return {name: tuple(sorted(streams)) for name, streams in found.items()}
+        servers = {node.name: node.peer_name for node in self._cluster.nodes}
+        for vote in self._votes:
+            for copy in vote.odd:
+                found.setdefault(servers[copy.node], []).append(StreamKey(vote.stream.account, vote.stream.name))
+        return {name: tuple(streams) for name, streams in found.items()}
 
-    def _is_at_rest(
-        self, name: str, stream: Stream, leader: StreamState, copy: StreamState, earlier: Prediction | None
-    ) -> bool:
-        """Tell whether two copies differ while nothing is written, in a server that calls itself current.
-
-        It is shown by an earlier sample, or by the time of the last message where messages are never removed.
-        """
-        if _content(leader) == _content(copy):
-            return False
-        node = self._by_server_name.get(name)
-        if node is None or not isinstance(node.health, Seen) or not node.health.value.ok:
-            return False
-        if earlier is not None:
-            before = earlier.contents(stream.account, stream.name)
-            return before.get(leader.leader) == _content(leader) and before.get(name) == _content(copy)
-        newest = max(leader.last_at, copy.last_at, leader.created_at, leader.led_since)
-        shown = stream.config.shown
-        is_kept = (
-            shown.get("max_age", "0") == "0"
-            and shown.get("allow_msg_ttl", "false") == "false"
-            and shown.get("retention", '"limits"').strip('"') == "limits"
-        )
-        return is_kept and 0 < newest < self._cluster.observed_at - _QUIET
+    @cached_property
+    def _votes(self) -> tuple[Vote, ...]:
+        return Copies(self._cluster).votes
 
     def contents(self, account: str, stream: str) -> Mapping[str, tuple[int, int]]:
         """Return the number of messages and the last sequence of a stream on each server."""
@@ -867,11 +814,6 @@ def _peer_set(peers: frozenset[str]) -> frozenset[str]:
 
 def _content(state: StreamState) -> tuple[int, int]:
     return state.messages, state.last_sequence
-
-
-def is_other_history(leader: StreamState, copy: StreamState) -> bool:
-    """Tell whether a copy went on without the leader: it has more messages, and the leader has newer ones."""
-    return copy.last_sequence > leader.last_sequence and 0 < copy.last_at < leader.last_at - _CLOCKS
 
 
 def _directories(node: Node) -> frozenset[StreamKey]:

@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
-from symphony_doctor.model.command import Command, Operation
+from symphony_doctor.model.command import Command, Discard, Operation
+from symphony_doctor.model.copies import Conflict, Cost
+from symphony_doctor.model.finding import join_names
+from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.prediction import Danger, Forecast, Loss, PossibleLoss
+
+_MOST_NAMED: Final = 3
+"""Streams whose numbers a title shows."""
 
 
 def operations(commands: Iterable[Command | str]) -> dict[Operation, tuple[str, ...]]:
@@ -59,3 +66,44 @@ def condition(operation: Operation, forecast: Forecast) -> str:
             "of a node with the data to it before the start."
         )
     return f"First make sure that no stream has its only copy on {names}."
+
+
+def discards(commands: Iterable[Command | str]) -> tuple[Discard, ...]:
+    """Return the copies of streams that commands give up."""
+    return tuple(each.discards for each in commands if isinstance(each, Command) and each.discards is not None)
+
+
+def copy_refusal(cost: Cost) -> str:
+    """Say why copies must stay: those that would take their place have only a part of their messages."""
+    nodes = join_names(dict.fromkeys(each.node for each in cost.conflicts))
+    return f"Keep the data of {nodes}. It has messages that would be lost. {_numbers(cost.conflicts)}"
+
+
+def copy_condition(cost: Cost) -> str:
+    """Say what a person must decide or find out before copies are given up, with the numbers."""
+    sentences = []
+    if cost.conflicts:
+        nodes = join_names(dict.fromkeys(each.node for each in cost.conflicts))
+        sentences.append(f"First decide whether to give up messages of {nodes}. {_numbers(cost.conflicts)}.")
+    if cost.unknown:
+        names = [*dict.fromkeys(each.name for each in cost.unknown)]
+        shown = names if len(names) <= _MOST_NAMED else [*names[:_MOST_NAMED], f"{len(names) - _MOST_NAMED} more"]
+        sentences.append(
+            f"First make sure that the copies that stay have all messages of {join_names(shown)}. The doctor could "
+            "not compare them."
+        )
+    return " ".join(sentences)
+
+
+def _numbers(conflicts: Iterable[Conflict]) -> str:
+    by_stream: dict[tuple[str, str], dict[str, None]] = {}
+    # what Symphony creates by itself says least about a choice
+    for each in sorted(conflicts, key=lambda each: each.stream.name in SYSTEM_BUCKETS):
+        told = by_stream.setdefault((each.stream.account, each.stream.name), {})
+        told[f"{each.discarded.numbers if each.discarded else 'an unknown number of messages'} on {each.node}"] = None
+        if each.kept is not None:
+            told[f"{each.kept.numbers} on {each.kept.node}"] = None
+    sentences = [f"{name} has {join_names(told)}" for (_, name), told in [*by_stream.items()][:_MOST_NAMED]]
+    if len(by_stream) > _MOST_NAMED:
+        sentences.append(f"Other streams with such messages: {len(by_stream) - _MOST_NAMED}")
+    return ". ".join(sentences)

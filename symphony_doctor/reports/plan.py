@@ -34,7 +34,7 @@ def plan_text(plan: Plan, *, restarts: bool = False, for_services: ForServices =
 
     With ``restarts`` the doctor does itself what follows the steps.
     """
-    nothing = "No file or stream needs a change." if restarts else "Nothing will be changed."
+    nothing = "No file or stream needs a change." if restarts and not plan.declined else "Nothing will be changed."
     lines = [f"Plan {plan.id}: {plural(len(plan.steps), 'step')}" if plan.steps else nothing]
     text = _text(lines)
     shown: dict[tuple[str, tuple[str, ...]], str] = {}

@@ -163,7 +163,8 @@ async def collect(
         seen = await query_network(request, files, outside, reading, signers)
     is_unlisted = store_state.is_unlisted(seen)
     if is_unlisted or store_state.is_needed(files, seen):
-        files = await _with_states(files, systems, request, read_config if is_unlisted else None)
+        is_stopped = store_state.has_no_leader(seen)
+        files = await _with_states(files, systems, request, read_config if is_unlisted else None, is_stopped=is_stopped)
     return [*files, *rest, *seen]
 
 
@@ -210,9 +211,15 @@ def _no_remote_pressure(nodes: tuple[NodeDirectory, ...], missing: Missing) -> d
 
 
 async def _with_states(
-    files: list[NodeFiles], systems: Mapping[str, FileSystem], request: Request, read_config: StreamConfigReader | None
+    files: list[NodeFiles],
+    systems: Mapping[str, FileSystem],
+    request: Request,
+    read_config: StreamConfigReader | None,
+    *,
+    is_stopped: bool = True,
 ) -> list[NodeFiles]:
-    reading = partial(store_state.with_states, files, systems, Deadline.after(request.seconds), read_config)
+    deadline = Deadline.after(request.seconds)
+    reading = partial(store_state.with_states, files, systems, deadline, read_config, is_stopped=is_stopped)
     return await request.control.do("stores", "state of the meta group", request.seconds, reading, lambda _: files)
 
 

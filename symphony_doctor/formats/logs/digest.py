@@ -16,7 +16,16 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, Line, last_time, owner_of, read_line
-from symphony_doctor.formats.logs.messages import LineKind, Statement, finder, loading_marks, read_message, route_marks
+from symphony_doctor.formats.logs.messages import (
+    LineKind,
+    Statement,
+    finder,
+    last_start,
+    loading_marks,
+    read_message,
+    route_marks,
+    stored_streams,
+)
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind
 
@@ -36,6 +45,7 @@ _MOST_MASKED: Final = 16 * 1024
 _MOST_EVENTS: Final = 64
 _MOST_ROUTES: Final = 256
 _MOST_SERVICES: Final = 32
+_MOST_ALONE: Final = 200
 _MOST_LOADING: Final = 16
 _MOST_STORES: Final = 8
 _MOST_NAMES: Final = 8
@@ -99,6 +109,9 @@ class _Service(Struct):
     new_meta_group: bool = False
     runs_alone: bool = False
     ran_alone: bool = False
+    first_alone: bytes | None = None
+    """the lines of its first start without a cluster, empty where they were not read"""
+    made_alone: dict[str, LogEvent] = field(default_factory=dict)
     stores: dict[str, None] = field(default_factory=dict)
     events: dict[tuple[LogKind, str, str], _Event] = field(default_factory=dict)
     routes: dict[str, tuple[int, bytes]] = field(default_factory=dict)
@@ -249,6 +262,9 @@ class LogDigest:
             service.fatal = FatalLine(FatalReason(statement.peer), self._shown(statement.about), where, at)
         elif kind is None:
             self._mark(service, statement, at)
+            if statement.said is LineKind.READY and (service.runs_alone or service.first_alone is not None):
+                # among the lines of several servers, those of one start cannot be told apart
+                self._mark_alone(service, last_start(data, begin) if len(self._services) == 1 else None, at, where)
             if statement.said is LineKind.META_LEADER:
                 self._complain(service, (LogKind.META_LEADER, "", ""), at, line.message, where)
         else:
@@ -284,6 +300,21 @@ class LogDigest:
                 service.quorum_lost_at = at
             case _:
                 _mark_store(service, statement)
+
+    def _mark_alone(self, service: _Service, start: bytes | None, at: float | None, where: str) -> None:
+        """Compare the streams that a server had when it left its cluster with those that it has when it returns."""
+        if service.runs_alone:
+            service.first_alone = (start or b"") if service.first_alone is None else service.first_alone
+            return
+        before, service.first_alone = service.first_alone, None
+        if not before or start is None or service.new_meta_group:
+            return
+        for stream in sorted(stored_streams(start) - stored_streams(before))[: _MOST_ALONE - len(service.made_alone)]:
+            about = self._shown(stream)
+            text = f"'{about}' was created while the server ran without its cluster"
+            service.made_alone[about] = LogEvent(
+                LogKind.STREAM_DELETED, about, NEW_META_GROUP, 1, 1, at, at, text, where
+            )
 
     def _mark_line(self, data: bytes, at: int, statement: Statement) -> None:
         begin, end = data.rfind(b"\n", 0, at) + 1, data.find(b"\n", at)
@@ -368,6 +399,7 @@ class LogDigest:
             fatal=service.fatal,
             crashes=service.crashes,
             starts=service.starts,
+            made_alone=tuple(service.made_alone.values()),
             loading=tuple(map(self._shown, service.loading)),
             interrupted=service.interrupted,
         )

@@ -303,6 +303,19 @@ def loading_marks(data: bytes, *, mixed: bool) -> Iterator[tuple[int, Statement]
         yield mark.start(), Statement(LineKind.LOADING if mark[1].startswith(b"Starting") else LineKind.LOADED, stream)
 
 
+def last_start(data: bytes, end: int) -> bytes | None:
+    """Return the lines from the last start of a server up to ``end``; ``None`` where it is not in these bytes."""
+    begin = data.rfind(b"Starting nats-server", 0, end)
+    return data[begin:end] if begin >= 0 else None
+
+
+def stored_streams(start: bytes) -> frozenset[str]:
+    """Return the streams, by account and name, that a server found on its disk in the lines of one start."""
+    return frozenset(
+        mark[2].decode("utf-8", "replace").replace("\\u003e", ">") for mark in _LOADING_MARK.finditer(start)
+    )
+
+
 def read_message(message: str) -> Statement | None:
     """Tell what a message says; ``None`` where it says nothing of interest. Debug and trace lines do not count."""
     start = message[:_START]

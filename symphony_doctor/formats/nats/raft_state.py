@@ -67,6 +67,7 @@ class _Client(Struct):
 
 class _Group(Struct):
     peers: tuple[str, ...] | None = ()
+    name: str = ""
 
 
 class _Config(Struct):
@@ -250,6 +251,7 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
         consumers=durable,
         is_mirror=config.mirror is not None,
         config=read_config(bytes(stream.stream), config.name) if read_config is not None else None,
+        raft_group=stream.group.name if stream.group else "",
     )
 
 

@@ -17,14 +17,16 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import raft_state
 from symphony_doctor.formats.nats.raft_state import RaftStateError, ReadConfig
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Position, Store, StoredConsumer, StreamDirectory
+from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.reason import Reason
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem, UnreachedError
-from symphony_doctor.sources.node.store import SAMPLE, block_names, last_record, unused_store
+from symphony_doctor.sources.node.store import SAMPLE, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
@@ -36,6 +38,8 @@ _MOST_STREAMS: Final = 1000
 """Streams whose consumers are listed."""
 _MOST_STORES: Final = 8
 """Further stores that a log can name."""
+_GROUP: Final = lazy_pattern(r"[\w-]{1,64}")
+"""The name of a Raft group, which is that of a directory."""
 _APPLIED_WITHIN: Final = 0.3
 """Seconds within which a server creates or deletes the directory of a stream, after the meta group has decided so."""
 
@@ -70,6 +74,14 @@ def is_needed(files: Iterable[NodeFiles], observations: Iterable[Observation]) -
     )
 
 
+def has_no_leader(observations: Iterable[Observation]) -> bool:
+    """Tell whether no server has reported a meta leader."""
+    answers = (each.jetstream for each in observations if isinstance(each, ServerAnswers))
+    return not any(
+        isinstance(each, Seen) and each.value.meta is not None and each.value.meta.leader for each in answers
+    )
+
+
 def is_unlisted(observations: Iterable[Observation]) -> bool:
     """Tell whether a server runs that did not list its streams: the log of the meta group names them, too."""
     every = list(observations)
@@ -93,10 +105,13 @@ async def with_states(
     file_systems: Mapping[str, FileSystem],
     deadline: Deadline,
     read_config: StreamConfigReader | None = None,
+    *,
+    is_stopped: bool = True,
 ) -> list[NodeFiles]:
     """Read the state of every store. What cannot be read is missing with its reason; nothing raises.
 
-    ``read_config`` is given where servers run that cannot be asked for their streams.
+    ``read_config`` is given where servers run that cannot be asked for their streams. ``is_stopped`` tells that no
+    server is known to follow a leader: the stores then decide which messages the next start keeps.
     """
     shared = _in_several(nodes)
     read_assigned = partial(_read_assignments, read_config.answered if read_config is not None else None)
@@ -118,11 +133,20 @@ async def with_states(
     keep(newest, await each(newest, read_assigned))
     rest = _with_more(found.values())
     keep(rest, await each(rest, read_assigned))
+    if is_stopped:
+        deciding = _deciding(found.values())
+        keep(deciding, await each(deciding, read_assigned))
+        if groups := _with_newer_minority(found.values()):
+            stored = [node for node in found.values() if _meta(node) is not None]
+            keep(stored, await each(stored, partial(_with_logs, groups)))
     if read_config is not None:
         found = await _reconciled(found, file_systems, deadline)
     known = _assigned(found.values())
     unknown = [node for node in found.values() if _meta(node) is not None and _holds_more(node, known)]
     keep(unknown, await each(unknown, partial(_with_consumers, known)))
+    rivals = [node for node in found.values() if isinstance(node.store, Seen) and _holds_more(node, known)]
+    if is_stopped and len(rivals) > 1:
+        keep(rivals, await each(rivals, partial(_with_own_positions, known)))
     return list(found.values())
 
 
@@ -220,11 +244,7 @@ def _with_more(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
 
 def _read_heads(shared: Iterable[StreamDirectory], node: NodeFiles, files: FileSystem) -> Store:
     store, system = node.store.get(), node.system_account
-    positions = tuple(
-        Position(each.account, each.name, last.sequence, last.at)
-        for each in shared
-        if (last := last_record(f"{each.path(store.path)}/msgs", files)) is not None
-    )
+    positions = tuple(filter(None, (_position(store, each.account, each.name, files) for each in shared)))
     meta = read_meta_head(store, system, files)
     if isinstance(meta, Seen) or not meta.is_absence:
         return replace(store, meta=meta, positions=positions)
@@ -235,6 +255,77 @@ def _read_heads(shared: Iterable[StreamDirectory], node: NodeFiles, files: FileS
         former_system_account=_former(store, system, files),
         consumers=tuple(_consumers(node, files)),
     )
+
+
+def _position(store: Store, account: str, stream: str, files: FileSystem) -> Position | None:
+    last = _last_or_empty(f"{store.path}/{account}/streams/{stream}/msgs", files)
+    return Position(account, stream, last.sequence, last.at) if last is not None else None
+
+
+def _last_or_empty(folder: str, files: FileSystem) -> raft_state.Record | None:
+    """Return the last record of a stream or a Raft log: number 0 where it has none, ``None`` where that is unknown."""
+    names = files.list_directory(folder, MOST_ENTRIES)
+    if isinstance(names, Missing):
+        return None
+    for name in reversed(block_names(names.value)):
+        block = files.read_file(f"{folder}/{name}", _LARGEST_BLOCK)
+        if isinstance(block, Missing) or not raft_state.is_readable(block.value):
+            return None
+        if (last := raft_state.last_record(block.value)) is not None:
+            return last
+    return raft_state.Record(0, 0.0, b"")
+
+
+def _deciding(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
+    """Choose the node with the newest state that a majority has, if a minority has a newer one."""
+    ranked = sorted(((meta, node) for node in nodes if (meta := _meta(node))), key=lambda each: -each[0].index)
+    if not ranked or len(ranked) <= ranked[0][0].size // 2:
+        return []
+    meta, node = ranked[ranked[0][0].size // 2]
+    return [node] if meta.index < ranked[0][0].index and meta.assignments is None else []
+
+
+def _with_newer_minority(nodes: Iterable[NodeFiles]) -> dict[tuple[str, str], str]:
+    """Return the Raft group of each stream whose newest message is in a minority of its stores."""
+    every = list(nodes)
+    last: dict[tuple[str, str], list[int]] = {}
+    for node in every:
+        for each in node.store.value.positions if isinstance(node.store, Seen) else ():
+            last.setdefault((each.account, each.stream), []).append(each.last_sequence)
+    metas = sorted(filter(None, map(_meta, every)), key=lambda each: each.index)
+    return {
+        (each.account, each.stream): each.raft_group
+        for meta in metas
+        for each in meta.assignments or ()
+        if (held := last.get((each.account, each.stream)))
+        and 2 * held.count(max(held)) <= each.replicas
+        and _GROUP.fullmatch(each.raft_group)
+    }
+
+
+def _with_logs(groups: Mapping[tuple[str, str], str], node: NodeFiles, files: FileSystem) -> Store:
+    """Add how far the Raft logs of some streams go: a server that stops under load has messages only there."""
+    store = node.store.get()
+    positions = []
+    for each in store.positions:
+        group = groups.get((each.account, each.stream))
+        log = _last_or_empty(f"{store.path}/{node.system_account}/_js_/{group}/msgs", files) if group else None
+        # after the log: a server that runs unseen can have moved its entries to the stream
+        again = _position(store, each.account, each.stream, files) if log is not None else None
+        positions.append(replace(again, logged_at=log.at) if log is not None and again is not None else each)
+    return replace(store, positions=tuple(positions))
+
+
+def _with_own_positions(known: Container[tuple[str, str]], node: NodeFiles, files: FileSystem) -> Store:
+    """Add the last messages of some streams that no meta group knows: a person chooses between such nodes."""
+    store = node.store.get()
+    read = {(each.account, each.stream) for each in store.positions}
+    keys = ((each.account, each.name) for each in node.stream_directories.get() if each.name)
+    own = sorted(
+        (key for key in keys if key not in known and key not in read), key=lambda key: key[1] in SYSTEM_BUCKETS
+    )
+    added = filter(None, (_position(store, *key, files) for key in own[:SAMPLE]))
+    return replace(store, positions=(*store.positions, *added))
 
 
 def _with_consumers(known: Container[tuple[str, str]], node: NodeFiles, files: FileSystem) -> Store:

@@ -686,13 +686,14 @@ def test_the_log_after_the_snapshot_counts(tree: Tree) -> None:
 
 
 def test_only_the_newest_state_is_read(tree: Tree) -> None:
-    """With tens of thousands of streams one state takes seconds."""
+    """With tens of thousands of streams one state takes seconds. That of the majority is read only if it is older."""
+    assert sum(node.store.get().meta.get().assignments is not None for node in tree.cluster().nodes) == 1
     shutil.rmtree(store(tree, "node2") / tree.identity.system.key)
     write_meta_group(
         store(tree, "node2"), tree.identity.system.key, NODES, [assignment(USER, "ORDERS", *NODES)], index=60
     )
     metas = [node.store.get().meta.get() for node in tree.cluster().nodes]
-    assert [each.assignments is not None for each in metas] == [False, True, False]
+    assert [each.assignments is not None for each in metas] == [True, True, False]
     assert [each.index for each in metas] == [40, 60, 40]
 
 
