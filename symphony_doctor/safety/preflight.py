@@ -21,7 +21,8 @@ changes of the list. What is unknown refuses a change too, if the answer depends
 The counting is that of nats-server (``selectPeerGroup``, ``checkBytesLimits``, ``wouldExceedLimits``):
 
 - A limit without tiers counts every replica. A tier counts each stream once, and only those with its replicas.
-- The sum of ``max_bytes`` is limited in the same way, apart from what is stored.
+- The sum of ``max_bytes`` is limited in the same way, apart from what is stored. Servers before 2.12 multiply that
+  of every stream of the account by the replicas of the changed one.
 - The server chooses nodes by cluster, tags, ``max_bytes`` and ``max_ha_assets``, and not by the size of the stream.
   So every node that it may choose must have room for the data.
 """
@@ -131,6 +132,7 @@ def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
 class _Measure(StrEnum):
     STORED = "stored"
     RESERVED = "reserved"
+    MAX_BYTES = "max_bytes of each stream, once"
     UNMEASURED = "streams of unknown size"
     STREAMS = "streams"
     ASSETS = "HA assets"
@@ -145,6 +147,7 @@ class _Judge:
 
     def __init__(self, room: Room, changes: tuple[Change, ...]) -> None:
         self._room = room
+        self._has_old_server = any(node.version.startswith(("2.9.", "2.10.", "2.11.")) for node in room.nodes)
         self._before = Counter[_Key]()
         for node in room.nodes:
             self._before[node.name, None, None, _Measure.ASSETS] = node.ha_assets
@@ -179,6 +182,7 @@ class _Judge:
         return {
             (stream.account, tier.replicas, stream.is_file, _Measure.STORED): (stream.size or 0) * copies,
             (stream.account, tier.replicas, stream.is_file, _Measure.RESERVED): stream.max_bytes * copies,
+            (stream.account, tier.replicas, stream.is_file, _Measure.MAX_BYTES): stream.max_bytes,
             (stream.account, tier.replicas, stream.is_file, _Measure.UNMEASURED): stream.size is None,
             (stream.account, tier.replicas, None, _Measure.STREAMS): 1,
         }
@@ -238,12 +242,14 @@ class _Judge:
             count = max(self._all[streams], self._now[streams] + growth[streams])
             sentence = f"{who} needs a limit of {count} streams; it has {tier.max_streams}"
             yield Need(Shortage.ACCOUNT_STREAMS, account.key, sentence, count)
+        reservations = self._now[reserved] + growth[reserved]
+        if self._has_old_server and not tier.replicas:
+            once = (account.key, 0, stream.is_file, _Measure.MAX_BYTES)
+            reservations = max(reservations, (self._now[once] + growth[once]) * change.replicas)
         if limit >= 0 and (
-            limit == 0
-            or self._now[reserved] + growth[reserved] > limit
-            or not self._leaves_headroom(stored, growth[stored], limit)
+            limit == 0 or reservations > limit or not self._leaves_headroom(stored, growth[stored], limit)
         ):
-            enough = self._enough(account.key, tier.replicas, is_file=stream.is_file)
+            enough = max(self._enough(account.key, tier.replicas, is_file=stream.is_file), _rounded_up(reservations))
             what = f"a {'disk' if stream.is_file else 'memory'} storage limit of {_exactly(enough)}"
             yield Need(Shortage.ACCOUNT_STORAGE, account.key, f"{who} needs {what}; it has {size_words(limit)}", enough)
         elif (limit >= 0 and self._now[unmeasured] + growth[unmeasured]) or (

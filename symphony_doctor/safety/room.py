@@ -33,7 +33,7 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
     """A server that may get replicas.
 
     ``is_available`` is false for one that is down or has no JetStream. ``tags`` are in lower case. ``free_disk``,
-    ``cluster`` and ``api_level`` are compared only where they are given. ``max_ha_assets`` is 0 without a limit.
+    ``cluster``, ``api_level`` and ``version`` count only where they are given. ``max_ha_assets`` is 0 without a limit.
     """
 
     name: str
@@ -47,6 +47,7 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
     api_level: int | None = None
     ha_assets: int = 0
     max_ha_assets: int = 0
+    version: str = ""
 
     @classmethod
     def configured(
@@ -56,6 +57,7 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
         *,
         free_disk: int | None,
         system_memory: int | None = None,
+        version: str = "",
         holds: Iterable[StreamUse] = (),
     ) -> NodeRoom:
         """Return the room of a server that will start with a nats.config, and with the streams that it ``holds``.
@@ -86,6 +88,7 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
             cluster=next((each.shown for each in config.settings if each.key == "cluster.name"), ""),
             is_available=block is not None and block.enabled,
             max_ha_assets=int(most_assets) if most_assets.isdecimal() else 0,
+            version=version,
         )
 
 
@@ -213,6 +216,7 @@ def _node(node: Node) -> NodeRoom:
         api_level=state.api_level if state else None,
         ha_assets=server.ha_assets if server else 0,
         max_ha_assets=server.max_ha_assets if server else 0,
+        version=server.version if server else "",
     )
 
 

@@ -103,6 +103,12 @@ def test_limits_of_an_account(tiers: tuple[Tier, ...] | None, changed: dict[str,
     assert shortages(judge(stream(**changed), tiers=tiers)) == [[shortage]]
 
 
+@pytest.mark.parametrize(("version", "fits"), [("2.10.26", False), ("2.12.8", True)])
+def test_old_servers_multiply_the_reservations_of_other_streams(version: str, *, fits: bool) -> None:
+    others, nodes = (stream("x", max_bytes=40 * MB),), (node("n1", version=version),)
+    assert judge(stream(), tiers=disk(100 * MB), others=others, nodes=nodes)[0].fits is fits
+
+
 def test_streams_are_counted_in_the_tier_that_they_enter() -> None:
     tiers = (replace(FREE, replicas=1), replace(FREE, replicas=3, max_streams=1))
     assert shortages(judge(stream("a"), stream("b"), tiers=tiers)) == [[], [Shortage.ACCOUNT_STREAMS]]
