@@ -241,7 +241,9 @@ async def _has_leader(action_io: ActionIO) -> bool:
 
 async def _answers(action_io: ActionIO, name: str) -> bool:
     body = json.dumps({"server_name": name, "exact_match": True}).encode()
-    return bool(await action_io.ask_all(_PING, body, 1))
+    # before 2.12 every server responds whose name contains this one
+    answers = await action_io.ask_all(_PING, body, _MANY)
+    return any(json.loads(each).get("server", {}).get("name") == name for each in answers)
 
 
 async def _metas(action_io: ActionIO) -> dict[str, dict[str, Any]]:

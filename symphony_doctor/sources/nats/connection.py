@@ -24,7 +24,7 @@ from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sign_in
 from symphony_doctor.sources.nats.info import Info, greeting_of
-from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
+from symphony_doctor.sources.nats.monitoring import Envelope, Identified, UserInfo
 from symphony_doctor.sources.nats.own_users import USER_INFO
 from symphony_doctor.sources.reading import Record
 
@@ -255,6 +255,15 @@ _NO_ISSUER = frozenset({2, 18, 19, 20, 21})
 """OpenSSL's codes for a certificate that no known authority signed (x509_vfy.h)."""
 
 
+class _Sent(msgspec.Struct):
+    server: Identified
+
+
+def _sender(reply: bytes) -> str:
+    """Return the id of the server that a reply is from."""
+    return msgspec.json.decode(reply, type=_Sent).server.id
+
+
 class Connection:
     """A connection to one server. ``greeting`` is that server's: behind a load balancer, it differs each time.
 
@@ -319,11 +328,13 @@ class Connection:
         missing: Missing
         try:
             # none once it is over: a server that answers at once could go on for ever, page after page
-            reply = await self._client.request(subject, body, timeout=deadline.remaining)
+            reply = (await self._client.request(subject, body, timeout=deadline.remaining)).data
+            if self.names is not None and _sender(reply) != server_id:
+                reply = await self._reply_of(server_id, subject, body, deadline)
             if self.record is not None and is_recorded:
-                self.record(server_id, endpoint, reply.data)
+                self.record(server_id, endpoint, reply)
             kind: type[Envelope[A]] = Envelope[answer]  # type: ignore[valid-type]
-            envelope = self._checked(msgspec.json.decode(reply.data, type=kind), server_id)
+            envelope = msgspec.json.decode(reply, type=kind)
         except (TimeoutError, nats.errors.TimeoutError):
             missing = Missing.of(Reason.REQUEST_TIMED_OUT, endpoint)
         except nats.errors.NoRespondersError:
@@ -348,11 +359,19 @@ class Connection:
             return {}
         return {"server_name": self.names.get(server_id, ""), "exact_match": True}
 
-    def _checked(self, envelope: Envelope[A], server_id: str) -> Envelope[A]:
-        """Return an answer, unless it is of another server with the same name. Raises ``ValidationError``."""
-        if self.names is not None and envelope.server.id != server_id:
-            raise msgspec.ValidationError("another server has the same name")
-        return envelope
+    async def _reply_of(self, server_id: str, subject: str, body: bytes, deadline: Deadline) -> bytes:
+        """Return the reply of one server to a request that others respond to as well. Raises ``TimeoutError``.
+
+        Before 2.12 there is no ``exact_match``: node10 responds to a request for node1.
+        """
+
+        def is_there(replies: list[bytes]) -> bool:
+            return bool(replies) and _sender(replies[-1]) == server_id
+
+        replies = await self.gather(subject, is_there, deadline, body)
+        if not is_there(replies):
+            raise TimeoutError
+        return replies[-1]
 
     async def call(self, subject: str, deadline: Deadline, body: bytes = b"") -> Evidence[bytes]:
         """Ask a service on some subject."""

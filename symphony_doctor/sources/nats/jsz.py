@@ -147,6 +147,11 @@ class Jsz(msgspec.Struct):
     meta_cluster: _MetaCluster | None = None
     account_details: tuple[_AccountDetail, ...] | None = ()
 
+    @property
+    def account_keys(self) -> list[str]:
+        """Return the accounts on this page, in its order."""
+        return [each.id or each.name for each in self.account_details or ()]
+
 
 class _Position(msgspec.Struct):
     stream_seq: int = 0

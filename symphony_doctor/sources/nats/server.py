@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -39,6 +39,10 @@ MOST_CONSUMERS = 10_000
 MOST_CLOSED = 100
 """Connections that were closed last, of the 10,000 that a server remembers: each comes with the JWT of its client."""
 
+_Selection = dict[str, Any]
+"""The options of JSZ that choose the accounts of one page."""
+
+_ALL = 2**31 - 1
 _CLOSED = 1
 _MOST_HEALTH_CHECKS = 3
 _APPLIES_WITHIN = 2.0
@@ -204,51 +208,71 @@ async def _jetstream(
     way: Way, server_id: str, reading: Reading, deadline: Deadline, who: str, pages: jsz.JszPages
 ) -> Evidence[JetStream]:
     """Ask page after page; those that arrived are kept where the next one does not."""
-    number = 0
-    while True:
-        number += 1
+    asked: list[tuple[_Selection, list[str]]] = []
+
+    async def read(selection: _Selection) -> Evidence[jsz.Jsz]:
+        number = len(asked) + 1
         of = f" of {max(1, -(-pages.total // PAGE))}" if number > 1 else ""
         with reading.control.telling(who, f"reading JSZ page {number}{of}"):
             async with reading.pacer.round(("streams", number)):
-                page = await way.ask(
+                return await way.ask(
                     server_id, "JSZ", jsz.Jsz, _itself, deadline,
-                    accounts=True, streams=True, config=pages.needs_configs, raft=True,
-                    offset=pages.accounts, limit=PAGE,
+                    accounts=True, streams=True, config=pages.needs_configs, raft=True, **selection,
                 )  # fmt: skip
-        if isinstance(page, Missing):
-            if number == 1:
-                return page
-            accounts, total = pages.accounts, pages.total
-            # a server may tell no number, or a wrong one
-            what = (
-                f"the streams of {accounts:,} of {total:,}" if total > accounts else f"only the streams of {accounts:,}"
-            )
-            lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.seconds)
-            return Seen(pages.jetstream(), "JSZ", lacking)
-        if pages.add(page.value) < PAGE or pages.accounts >= page.value.total > 0:
-            return Seen(await _with_consumers(way, server_id, pages.jetstream(), reading, deadline), "JSZ")
+
+    selection: _Selection = {"offset": 0, "limit": PAGE}
+    page = await read(selection)
+    keys = page.value.account_keys if isinstance(page, Seen) else []
+    if len(keys) == PAGE and keys != sorted(keys):
+        # 2.10, 2.11.0 and 2.11.1 sort only if the offset is not 0: the first account is asked for by its key
+        every = await way.ask(
+            server_id, "JSZ", jsz.Jsz, _itself, deadline, is_recorded=False, accounts=True, limit=_ALL
+        )
+        if isinstance(every, Missing):
+            return every
+        selection = {"account": min(every.value.account_keys or keys), "limit": 1}
+        page = await read(selection)
+    while isinstance(page, Seen):
+        asked.append((selection, page.value.account_keys))
+        is_last = pages.add(page.value) < PAGE and "offset" in selection
+        if is_last or pages.accounts >= page.value.total > 0:
+            return Seen(await _with_consumers(way, server_id, pages.jetstream(), asked, reading, deadline), "JSZ")
+        selection = {"offset": pages.accounts, "limit": PAGE}
+        page = await read(selection)
+    if not asked:
+        return page
+    accounts, total = pages.accounts, pages.total
+    # a server may tell no number, or a wrong one
+    what = f"the streams of {accounts:,} of {total:,}" if total > accounts else f"only the streams of {accounts:,}"
+    lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.seconds)
+    return Seen(pages.jetstream(), "JSZ", lacking)
 
 
 async def _with_consumers(
-    way: Way, server_id: str, found: JetStream, reading: Reading, deadline: Deadline
+    way: Way,
+    server_id: str,
+    found: JetStream,
+    pages: list[tuple[_Selection, list[str]]],
+    reading: Reading,
+    deadline: Deadline,
 ) -> JetStream:
     """Ask for the consumers of those pages that have any, as long as they are not too many."""
     counts = Counter[str]()
     for stream in found.streams:
         counts[stream.account] += stream.consumers
     left, every, lacking = MOST_CONSUMERS, list[Consumer](), None
-    for offset in range(0, len(found.accounts), PAGE):
-        count = sum(counts[each] for each in found.accounts[offset : offset + PAGE])
+    for number, (selection, accounts) in enumerate(pages):
+        count = sum(counts[each] for each in accounts)
         if not count:
             continue
         if count > left:
             lacking = Missing.of(Reason.NOT_READ, "JSZ", f"has more than {MOST_CONSUMERS:,} consumers")
             continue
         left -= count
-        async with reading.pacer.round(("consumers", offset)):
+        async with reading.pacer.round(("consumers", number)):
             page = await way.ask(
                 server_id, "JSZ", jsz.JszConsumers, _itself, deadline,
-                accounts=True, streams=True, config=True, consumer=True, offset=offset, limit=PAGE,
+                accounts=True, streams=True, config=True, consumer=True, **selection,
             )  # fmt: skip
         if isinstance(page, Missing):
             return replace(found, consumers=tuple(every), consumers_lacking=page)

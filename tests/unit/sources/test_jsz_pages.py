@@ -43,6 +43,18 @@ class Server:
         return Seen(understand(page), "JSZ")
 
 
+class OldServer(Server):
+    """A server before 2.11.2: it sorts its accounts only if the offset is not 0. Each stream has a consumer."""
+
+    async def ask(self, *request: Any, **options: Any) -> Evidence[Any]:  # noqa: ANN401
+        _, _, answer, understand, _ = request
+        offset = options.get("offset", 0)
+        names = [options["account"]] if "account" in options else self.names[offset:] if offset else self.names[::-1]
+        stream = {"name": "S", "state": {"consumer_count": 1}, "consumer_detail": [{"name": "C"}]}
+        details = [{"name": name, "stream_detail": [stream]} for name in names[: options["limit"]]]
+        return Seen(understand(msgspec.convert({"account_details": details}, answer)), "JSZ")
+
+
 def ask(server: Server) -> Evidence[Any]:
     way: Any = server
     reading = Reading(lambda _: Flaw("", ""), StreamConfigReader(str), str)
@@ -57,6 +69,14 @@ def test_all_accounts_once(count: int, told: bool) -> None:  # noqa: FBT001
     assert jetstream.accounts == tuple(server.names)
     assert [stream.config.name for stream in jetstream.streams] == [f"KV_{name}" for name in server.names]
     assert server.offsets == list(range(0, max(1, count + (0 if told else 1)), PAGE))
+
+
+@pytest.mark.parametrize("count", [PAGE - 1, PAGE, PAGE + 1, PAGE + 2, 2 * PAGE + 3])
+def test_all_accounts_once_if_the_first_page_is_not_sorted(count: int) -> None:
+    server = OldServer(count)
+    jetstream = ask(server).get()
+    assert sorted(each.account for each in jetstream.streams) == server.names
+    assert sorted(each.account for each in jetstream.consumers) == server.names
 
 
 def test_pages_that_arrived_are_kept_and_known_to_be_a_part() -> None:
