@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
-from symphony_doctor.model.access import user_signers
+from symphony_doctor.model.access import account_signers, user_signers
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
 
 
 def operator_keys(cluster: Cluster) -> frozenset[str]:
-    """Return the keys that may sign the JWTs of accounts."""
+    """Return all keys of the operators that any node trusts; see ``trusted_signers`` for those that may sign."""
     operators = [node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)]
     signing = frozenset(key for each in operators for token in each.tokens for key in token.signing_keys)
     return signing | {key for each in operators for key in each.keys}
+
+
+def trusted_signers(cluster: Cluster) -> frozenset[str]:
+    """Return the keys that every running server accepts as the signer of an account; of all nodes if none runs.
+
+    A resolver stores a JWT of any other key too, and its server then rejects the account.
+    """
+    known = [(node, node.operator.value) for node in cluster.nodes if isinstance(node.operator, Seen)]
+    operators = [each for node, each in known if node.is_up] or [each for _, each in known]
+    signers = [
+        account_signers(each.tokens) | frozenset(each.keys).difference(token.subject for token in each.tokens)
+        for each in operators
+    ]
+    return frozenset.intersection(*signers) if signers else frozenset()
 
 
 def system_account(cluster: Cluster) -> str | None:
@@ -53,4 +67,4 @@ def has_seed(keys: frozenset[str], cluster: Cluster) -> bool:
 def has_system_key(cluster: Cluster, *, or_operator: bool) -> bool:
     """Tell whether a user of the system account can be made; ``or_operator``, after a change of the account's JWT."""
     keys = seeds_needed(system_account(cluster) or "", cluster)
-    return has_seed(keys | (operator_keys(cluster) if or_operator else frozenset()), cluster)
+    return has_seed(keys | (trusted_signers(cluster) if or_operator else frozenset()), cluster)

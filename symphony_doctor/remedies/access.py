@@ -6,7 +6,7 @@ is read at that moment; neither it nor the user is kept or written anywhere.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from msgspec import Struct, field
@@ -16,7 +16,14 @@ from symphony_doctor.model.access import user_signers
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
-from symphony_doctor.model.keys import has_seed, newest_token, operator_keys, operators_of, seeds_needed, system_account
+from symphony_doctor.model.keys import (
+    has_seed,
+    newest_token,
+    operators_of,
+    seeds_needed,
+    system_account,
+    trusted_signers,
+)
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
@@ -79,7 +86,7 @@ class RepairAccess(Struct, frozen=True):
             self.makes_keys
             and system not in {None, account}
             and self.has_key(str(system), cluster)
-            and bool(self.holders(operator_keys(cluster), cluster))
+            and bool(self.holders(trusted_signers(cluster), cluster))
         )
 
     def holders(self, keys: frozenset[str], cluster: Cluster) -> list[tuple[Node, frozenset[str]]]:
@@ -100,6 +107,16 @@ class RepairAccess(Struct, frozen=True):
         found = local_files(self.directories[node]).read_file(Path(path), limit)
         return None if isinstance(found, Missing) else found.value
 
+    async def account_files(self, account: str, nodes: Iterable[Node]) -> list[bytes]:
+        """Read the files of some nodes that can have a JWT of an account: that of the resolver, and nats.config."""
+        found = []
+        for node in (each for each in nodes if self.has_files(each.name)):
+            preload = node.preload.value if isinstance(node.preload, Seen) else ()
+            paths = [f"{node.account_files.where}/{account}.jwt"] if isinstance(node.account_files, Seen) else []
+            paths += [node.nats_config.where] if any(each.account == account for each in preload) else []
+            found += [await self.read(node.name, path) or b"" for path in paths]
+        return found
+
     async def symphony_config(self, node: str) -> bytes | None:
         """Read the symphony.config of a node."""
         if node in self.remote:
@@ -118,7 +135,7 @@ async def log_in(
 
 def missing_credentials(account: str, cluster: Cluster) -> str:
     """Say which credentials would do."""
-    if account == system_account(cluster) and has_seed(operator_keys(cluster), cluster):
+    if account == system_account(cluster) and has_seed(trusted_signers(cluster), cluster):
         return "no access to the system account. Run `symphony-doctor credentials` once, or use --creds FILE"
     if account == system_account(cluster):
         return "no access to the system account. Use --creds FILE"
@@ -126,7 +143,7 @@ def missing_credentials(account: str, cluster: Cluster) -> str:
     shown = f"{found.name} ({account})" if found is not None and found.name else account
     return (
         f"no credentials for account {shown}, and no symphony.config of the nodes contains a key of it. "
-        f"Use --repair-creds FILE{_OR_KEYS if has_seed(operator_keys(cluster), cluster) else ''}"
+        f"Use --repair-creds FILE{_OR_KEYS if has_seed(trusted_signers(cluster), cluster) else ''}"
     )
 
 

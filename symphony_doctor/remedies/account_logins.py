@@ -6,36 +6,39 @@ signing key in the account's JWT, signed by the operator's seed in symphony.conf
 
 from __future__ import annotations
 
-import asyncio
-import base64
-import json
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Final
 
-import nats.errors
 from nats.aio.client import Client
 
-from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
+from symphony_doctor.formats.nats import nkey
+from symphony_doctor.formats.nats.jwt import Jwt
+from symphony_doctor.formats.nats.jwt_change import (
+    JwtChangeError,
+    claims_of,
+    issued_at,
+    operator_seed,
+    reissued,
+    with_entries,
+)
+from symphony_doctor.formats.nats.jwt_trust import Validity, validity
 from symphony_doctor.model.action import Access
 from symphony_doctor.remedies.access import temporary_user
 from symphony_doctor.remedies.adoption import AdoptionFailed
+from symphony_doctor.remedies.resolvers import Copies, push, read_copies
 from symphony_doctor.sources.nats.credentials import Credentials
 
 _API: Final = ("$JS.API.>", "$JS.SNAPSHOT.>")
 """Requests, and the parts of backups."""
-
-UPDATE: Final = "$SYS.REQ.CLAIMS.UPDATE"
-_SECONDS: Final = 3.0
 
 
 class AccountLogins:
     """Logs in to accounts. ``symphony`` is the text of symphony.config; its seeds are kept in memory alone.
 
     ``note`` is told of each account with its temporary public key before the key is pushed, so that it can be removed
-    after an interruption.
+    after an interruption. ``files`` returns the contents of files that may have a JWT of an account which no running
+    resolver has, such as those of a node that is down.
     """
 
     def __init__(
@@ -45,7 +48,10 @@ class AccountLogins:
         *,
         makes_keys: bool,
         note: Callable[[str, str], None],
+        files: Callable[[str], Awaitable[Iterable[bytes]]] | None = None,
     ) -> None:
+        self._symphony = symphony.encode("ascii", "replace")
+        self._files = files
         self._given = given
         self._seeds = {nkey.public_of_seed(seed): seed for seed in nkey.seeds_of(symphony, nkey.Kind.ACCOUNT)}
         self._operators = {nkey.public_of_seed(seed): seed for seed in nkey.seeds_of(symphony, nkey.Kind.OPERATOR)}
@@ -59,109 +65,101 @@ class AccountLogins:
 
     async def can_enter(self, system: Client, account: str) -> bool:
         """Tell whether a user of an account can be had, without making one."""
-        if account in self._given or (self._makes_keys and self._operators):
-            return True
-        jwt = await look_up(system, account)
-        return jwt is not None and self._signer(jwt) is not None
+        return not await self.obstacle(system, account)
 
-    def _signer(self, jwt: Jwt) -> str | None:
-        keys = ({jwt.subject} | {*jwt.signing_keys}) - {*jwt.scoped_keys}
+    async def obstacle(self, system: Client, account: str) -> str:
+        """Return why no user of an account can be had, or an empty text. Nothing is changed."""
+        if account in self._given or account in self._temporary:
+            return ""
+        copies = await read_copies(system, account)
+        if self._signer(copies) is not None:
+            return ""
+        if not self._makes_keys:
+            return "symphony.config has no seed of the account"
+        try:
+            await self._usable(copies, 1)
+        except JwtChangeError as error:
+            return f"cannot add a temporary key to its JWT: {error}"
+        return ""
+
+    def _signer(self, copies: Copies) -> str | None:
+        jwt = max(copies.jwts(), key=issued_at, default=None)
+        if jwt is None:
+            return None
+        keys = {*jwt.signing_keys, *(() if copies.is_strict else (jwt.subject,))} - {*jwt.scoped_keys}
         return next((seed for key, seed in self._seeds.items() if key in keys), None)
 
     async def log_in(
         self, system: Client, account: str, servers: int, publish: tuple[str, ...] = _API
     ) -> Credentials | None:
-        """Return a user of an account; ``None`` where there is no way to get one."""
+        """Return a user of an account; ``None`` where there is no way to get one.
+
+        Raises ``AdoptionFailed`` if a temporary key is needed, and the JWT cannot be changed safely.
+        """
         if account in self._given:
             return self._given[account]
-        access, now = Access(account, publish), time.time()
+        access = Access(account, publish)
         if account in self._temporary:
-            return temporary_user(access, self._temporary[account], now)
-        jwt = await look_up(system, account)
-        if jwt is None:
-            return None
-        signer = self._signer(jwt)
+            return temporary_user(access, self._temporary[account], time.time())
+        copies = await read_copies(system, account)
+        signer = self._signer(copies)
         if signer is not None:
-            return temporary_user(access, signer, now)
-        if not self._makes_keys or not self._operators:
+            return temporary_user(access, signer, time.time())
+        if not self._makes_keys or not self._operators or not any(copies.held):
             return None
         seed = nkey.create_seed(nkey.Kind.ACCOUNT)
         public = nkey.public_of_seed(seed)
-        self._note(account, public)
-        await self._push(system, jwt, (*jwt.signing_keys, public), frozenset({public}), servers)
+        try:
+            jwt = self._with_keys(await self._usable(copies, servers), copies, add=[public])
+            self._note(account, public)
+            await _push(system, jwt, max(servers, copies.servers))
+        except JwtChangeError as error:
+            raise _failure(account, error) from None
         self._temporary[account] = seed
         return temporary_user(access, seed, time.time())
 
     async def remove_key(self, system: Client, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep what else its JWT says by now.
 
-        Tell whether it is known to be gone.
+        Tell whether it is known to be gone. Raises ``AdoptionFailed``.
         """
-        jwt = await look_up(system, account)
-        if jwt is not None and public in jwt.signing_keys:
-            await self._push(system, jwt, (), frozenset({public}), servers)
         self._temporary.pop(account, None)
-        return jwt is not None
+        copies = await read_copies(system, account)
+        if not any(copies.held):
+            return False
+        try:
+            files = await self._read_files(account)
+            if not any(public in each.signing_keys for each in copies.jwts(files)):
+                return copies.responded >= max(servers, copies.servers)
+            jwt = copies.newest(servers, files)
+            # an interrupted removal has reached only some resolvers
+            clean = self._with_keys(jwt, copies, remove=[public]) if public in jwt.signing_keys else jwt
+            await _push(system, clean, max(servers, copies.servers))
+        except JwtChangeError as error:
+            raise _failure(account, error) from None
+        return True
 
-    async def _push(
-        self, system: Client, jwt: Jwt, wanted: tuple[str, ...], temporary: frozenset[str], servers: int
-    ) -> None:
-        """Push a JWT with a temporary key, or without it where none is ``wanted``."""
+    async def _read_files(self, account: str) -> tuple[bytes, ...]:
+        return (self._symphony, *(await self._files(account) if self._files else ()))
+
+    async def _usable(self, copies: Copies, servers: int) -> Jwt:
+        """Return the newest JWT, if a key in it would let a user in. Raises ``JwtChangeError``."""
+        jwt = copies.newest(servers, await self._read_files(copies.account))
+        operator_seed(jwt, self._operators, copies.trusted)
+        if validity(jwt, time.time(), 0) in {Validity.EXPIRED, Validity.NOT_YET_VALID}:
+            raise JwtChangeError("it has expired, or is not valid yet")
+        return jwt
+
+    def _with_keys(self, jwt: Jwt, copies: Copies, *, add: Iterable[str] = (), remove: Iterable[str] = ()) -> Jwt:
         claims = claims_of(jwt)
-        nats_claims: dict[str, Any] = claims["nats"]
-        keys = [each for each in nats_claims.get("signing_keys") or [] if each not in temporary]
-        nats_claims["signing_keys"] = [*keys, *(each for each in wanted if each in temporary)]
-        if not nats_claims["signing_keys"]:
-            del nats_claims["signing_keys"]
-        signer = self._operators.get(jwt.issuer) or next(iter(self._operators.values()), None)
-        if signer is None:
-            raise AdoptionFailed(
-                f"cannot change the JWT of account {jwt.subject}: symphony.config contains no operator seed"
-            )
-        text = reissued(jwt, claims, signer)
-        answers = await ask_all(system, UPDATE, text.encode(), servers)
-        refused = [each["error"].get("description", "refused") for each in answers if each.get("error")]
-        if refused or len(answers) < servers:
-            told = refused[0] if refused else f"{len(answers)} of {servers} servers responded"
-            raise AdoptionFailed(f"cannot change the JWT of account {jwt.name} ({jwt.subject}): {told}")
+        with_entries(claims, "signing_keys", add=add, remove=remove)
+        return reissued(jwt, claims, operator_seed(jwt, self._operators, copies.trusted))
 
 
-async def look_up(system: Client, account: str) -> Jwt | None:
-    """Return the JWT of an account as the first server has it."""
-    try:
-        reply = await system.request(f"$SYS.REQ.ACCOUNT.{account}.CLAIMS.LOOKUP", b"", timeout=_SECONDS)
-        return decode(reply.data, kind="account")
-    except (TimeoutError, nats.errors.Error, OSError, JwtError):
-        return None
+async def _push(system: Client, jwt: Jwt, servers: int) -> None:
+    if why := await push(system, jwt, servers):
+        raise JwtChangeError(why)
 
 
-def reissued(jwt: Jwt, claims: dict[str, Any], signer: str) -> str:
-    """Return a JWT with other claims that replaces ``jwt``: a server takes the one that was issued last."""
-    return jwt_make.encode(claims, signer, issued_at=max(int(time.time()), (jwt.issued_at or 0) + 1))
-
-
-def claims_of(jwt: Jwt) -> dict[str, Any]:
-    """Return all claims of a JWT, also those that the doctor does not know."""
-    body = jwt.text.split(".")[1]
-    claims: dict[str, Any] = json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))
-    return claims
-
-
-async def ask_all(system: Client, subject: str, payload: bytes, expect: int) -> list[dict[str, Any]]:
-    """Send a request to all servers, and return the responses as soon as ``expect`` are there, or after a time."""
-    inbox = system.new_inbox()
-    subscription = await system.subscribe(inbox)
-    answers: list[dict[str, Any]] = []
-    try:
-        await system.publish(subject, payload, reply=inbox)
-        async with asyncio.timeout(_SECONDS):
-            while len(answers) < expect:
-                message = await subscription.next_msg(timeout=_SECONDS)
-                if not message.headers:
-                    answers.append(json.loads(message.data))
-    except (TimeoutError, nats.errors.Error, ValueError):
-        pass  # who has not answered shows in the number of answers
-    finally:
-        with suppress(nats.errors.Error):  # a JWT that was pushed can end this connection
-            await subscription.unsubscribe()
-    return answers
+def _failure(account: str, error: JwtChangeError) -> AdoptionFailed:
+    return AdoptionFailed(f"cannot change the JWT of account {account}: {error}")

@@ -9,26 +9,34 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
+from nats.aio.client import Client
 
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.formats.nats.jwt import KEY_TAG, Jwt, JwtError, decode
+from symphony_doctor.formats.nats.jwt import KEY_TAG, Jwt
+from symphony_doctor.formats.nats.jwt_change import (
+    JwtChangeError,
+    claims_of,
+    issued_at,
+    newest,
+    operator_seed,
+    reissued,
+    trusted_jwts,
+    with_entries,
+)
 from symphony_doctor.formats.nats.seeds import derived_seed, seeds_in
-from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.access import account_signers
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.keys import operators_of, system_account
-from symphony_doctor.remedies import files
+from symphony_doctor.model.keys import system_account, trusted_signers
+from symphony_doctor.remedies import files, resolvers
 from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies.access import RepairAccess, temporary_user
-from symphony_doctor.remedies.account_logins import UPDATE, ask_all, claims_of, look_up, reissued
 from symphony_doctor.remedies.executor import endpoints_of
 from symphony_doctor.remedies.journal import Entry, Journal
 from symphony_doctor.remedies.step_io import Endpoint, connect
@@ -36,7 +44,6 @@ from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.system-key"
 
-_JWT: Final = lazy_pattern(r"eyJ[\w-]+\.[\w-]+\.[\w-]+")
 _SPREADS_WITHIN: Final = 10.0
 """Seconds in which a JWT that was pushed must take effect on every server."""
 
@@ -75,18 +82,32 @@ class SystemKey(Struct, frozen=True):
     def _reissued(self, salt: str) -> SystemKey:
         """Return this with the key of a salt in place of the present one; with no key if the salt is empty."""
         claims = claims_of(self.jwt)
-        old = nkey.public_of_seed(self.seed) if self.seed else None
-        keys = [each for each in claims["nats"].pop("signing_keys", None) or () if each != old]
-        tags = [each for each in claims["nats"].pop("tags", None) or () if not str(each).startswith(KEY_TAG)]
-        if salt:
-            keys.append(nkey.public_of_seed(derived_seed(self.operator, self.jwt.subject, salt)))
-            tags.append(f"{KEY_TAG}{salt}")
-        claims["nats"] |= {name: values for name, values in (("signing_keys", keys), ("tags", tags)) if values}
-        return replace(self, jwt=decode(reissued(self.jwt, claims, self.operator), kind="account"))
+        old = [nkey.public_of_seed(self.seed)] if self.seed else []
+        new = [nkey.public_of_seed(derived_seed(self.operator, self.jwt.subject, salt))] if salt else []
+        old_tags = [each for each in claims["nats"].get("tags") or () if str(each).startswith(KEY_TAG)]
+        with_entries(claims, "signing_keys", add=new, remove=old)
+        with_entries(claims, "tags", add=[f"{KEY_TAG}{salt}"] if salt else [], remove=old_tags)
+        return replace(self, jwt=reissued(self.jwt, claims, self.operator))
+
+    async def _newest(self, system: Client) -> SystemKey:
+        """Return this with the newest JWT of all resolvers, which only a user of the key can ask.
+
+        Raises ``JwtChangeError``.
+        """
+        copies = await resolvers.read_copies(system, self.jwt.subject)
+        copies.require_all(self._servers)
+        operator_seed(self.jwt, {nkey.public_of_seed(self.operator): self.operator}, copies.trusted)
+        others = [
+            each for each in copies.jwts() if each.text != self.jwt.text and issued_at(each) >= issued_at(self.jwt)
+        ]
+        return replace(self, jwt=newest(others)) if others else self
+
+    @property
+    def _servers(self) -> int:
+        return sum(each.is_up for each in self.cluster.nodes)
 
     def _user(self) -> Credentials:
-        access = Access(self.jwt.subject, (UPDATE, f"$SYS.REQ.ACCOUNT.{self.jwt.subject}.CLAIMS.LOOKUP"))
-        return temporary_user(access, self.seed or "", time.time())
+        return temporary_user(Access(self.jwt.subject, resolvers.SUBJECTS), self.seed or "", time.time())
 
     async def accepting(self) -> list[Endpoint]:
         """Return the servers that accept a user of the doctor's key."""
@@ -104,15 +125,20 @@ class SystemKey(Struct, frozen=True):
         """Push the JWT to all servers, and wait until each accepts the key. Raises ``RepairFailed``."""
         every, until = self.endpoints, time.monotonic() + _SPREADS_WITHIN
         while True:
-            # a server that has just started may lack its routes
-            async with connect(through, self._user(), self.seconds) as client:
-                await ask_all(client, UPDATE, self.jwt.text.encode(), sum(each.is_up for each in self.cluster.nodes))
-            accepted = {each.address for each in await self.accepting()}
-            left = [each.address for each in every if each.address not in accepted]
-            if not left:
-                return
+            try:
+                async with connect(through, self._user(), self.seconds) as client:
+                    found = await self._newest(client)
+                    found = found if found.seed == self.seed else found._reissued(self.jwt.key_salt)  # noqa: SLF001
+                    await resolvers.push(client, found.jwt, self._servers)
+                accepted = {each.address for each in await self.accepting()}
+                left = [each.address for each in every if each.address not in accepted]
+                if not left:
+                    return
+                why = f"{', '.join(left)} did not accept the new JWT of the system account"
+            except JwtChangeError as error:  # a server that has just started may lack its routes
+                why = f"cannot change the JWT of the system account: {error}"
             if time.monotonic() > until:
-                raise RepairFailed(f"{', '.join(left)} did not accept the new JWT of the system account")
+                raise RepairFailed(why)
             await asyncio.sleep(0.5)
 
     async def remove(self, entry: Entry, journal: Journal) -> str:
@@ -133,10 +159,12 @@ class SystemKey(Struct, frozen=True):
 
     async def _withdraw(self, through: list[Endpoint]) -> None:
         async with connect(through, self._user(), self.seconds) as client:
-            # other claims may have changed since
-            newest = max((await look_up(client, self.jwt.subject) or self.jwt, self.jwt), key=_issued_at)
+            try:
+                found = await self._newest(client)
+            except JwtChangeError as error:
+                raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
             # no response can come: the servers close the connections of the removed key
-            await ask_all(client, UPDATE, replace(self, jwt=newest)._reissued("").jwt.text.encode(), 1)  # noqa: SLF001
+            await resolvers.push(client, found._reissued("").jwt, 1)  # noqa: SLF001
         until = time.monotonic() + _SPREADS_WITHIN
         while left := await self.accepting():
             if time.monotonic() > until:
@@ -158,8 +186,8 @@ async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: f
 
 
 async def find(reach: RepairAccess, cluster: Cluster, seconds: float) -> SystemKey:
-    """Return the JWT and the seed of a node, one of this machine first. Raises ``RepairRefused``."""
-    account, trusted = system_account(cluster), account_signers(operators_of(cluster))
+    """Return the newest JWT of all files, and the seed of a node, a local one first. Raises ``RepairRefused``."""
+    account, trusted = system_account(cluster), trusted_signers(cluster)
     holders = sorted((node for node, _ in reach.holders(trusted, cluster)), key=lambda each: each.name in reach.remote)
     if account is None or not holders:
         raise RepairRefused(
@@ -172,24 +200,15 @@ async def find(reach: RepairAccess, cluster: Cluster, seconds: float) -> SystemK
         raise RepairRefused(f"{node.name} has no resolver directory. `symphony-doctor run` shows the repair")
     path = f"{node.account_files.where}/{account}.jwt"
     symphony = await reach.symphony_config(node.name) or b""
-    texts = (await reach.read(node.name, path), await reach.read(node.name, node.nats_config.where), symphony)
-    found = (each for text in texts for each in _jwts_in(text or b""))
-    valid = (each for each in found if each.subject == account and each.signature_valid and each.issuer in trusted)
-    jwt = max(valid, key=_issued_at, default=None)
+    texts = (*await reach.account_files(account, cluster.nodes), symphony)
     seeds = {key: seed for key, seed in seeds_in(symphony, nkey.Kind.OPERATOR).items() if key in trusted}
-    if jwt is None or not seeds:
+    valid = list(trusted_jwts(texts, account, trusted))
+    if not valid or not seeds:
         raise RepairRefused(f"{node.name} has no valid JWT of the system account. `symphony-doctor run` shows why")
+    try:
+        jwt = newest(valid)
+        operator_seed(jwt, seeds, trusted)
+    except JwtChangeError as error:
+        raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
     keys = [SystemKey(reach, cluster, node, path, jwt, seed, seconds) for seed in seeds.values()]
     return max(keys, key=lambda each: (each.seed is not None, nkey.public_of_seed(each.operator) == jwt.issuer))
-
-
-def _jwts_in(content: bytes) -> Iterator[Jwt]:
-    for text in _JWT.findall(content.decode("ascii", "ignore")):
-        try:
-            yield decode(text, kind="account")
-        except JwtError:
-            continue
-
-
-def _issued_at(jwt: Jwt) -> int:
-    return jwt.issued_at or 0

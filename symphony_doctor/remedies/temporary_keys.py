@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -13,16 +14,16 @@ from nats.aio.client import Client
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.keys import operator_keys, system_account
+from symphony_doctor.model.keys import system_account, trusted_signers
 from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies.access import RepairAccess, log_in, missing_credentials
 from symphony_doctor.remedies.account_logins import AccountLogins
 from symphony_doctor.remedies.journal import Entry, Journal, last_of_each
+from symphony_doctor.remedies.resolvers import SUBJECTS
 from symphony_doctor.remedies.step_io import Endpoint, connect
 from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.temporary-key"
-_SUBJECTS: Final = ("$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP", "$SYS.REQ.CLAIMS.UPDATE")
 
 
 class TemporaryKeys(Struct, frozen=True):
@@ -52,7 +53,10 @@ class TemporaryKeys(Struct, frozen=True):
         logins = await self._logins(cluster, note)
         async with connect(every, await self._system(cluster), self.seconds) as system:
             try:
-                login = await logins.log_in(system, access.account, servers, access.publish)
+                try:
+                    login = await logins.log_in(system, access.account, servers, access.publish)
+                except DoctorError as error:
+                    raise RepairRefused(str(error)) from None
                 if login is None:
                     raise RepairRefused(missing_credentials(access.account, cluster))
                 yield login
@@ -75,7 +79,7 @@ class TemporaryKeys(Struct, frozen=True):
         if (
             system is None
             or not self.reach.has_key(system, cluster)
-            or not self.reach.holders(operator_keys(cluster), cluster)
+            or not self.reach.holders(trusted_signers(cluster), cluster)
         ):
             for each in left:
                 self.tell(
@@ -92,7 +96,7 @@ class TemporaryKeys(Struct, frozen=True):
     async def _remove(self, logins: AccountLogins, system: Client, account: str, public: str, servers: int) -> None:
         try:
             is_gone = await logins.remove_key(system, account, public, servers)
-            why = "no server returned its JWT"
+            why = "not every server returned its JWT"
         except DoctorError as error:
             is_gone, why = False, str(error)
         if is_gone:
@@ -103,12 +107,14 @@ class TemporaryKeys(Struct, frozen=True):
             )
 
     async def _system(self, cluster: Cluster) -> Credentials:
-        return await log_in(Access(system_account(cluster) or "", _SUBJECTS), self.reach, cluster, time.time())
+        return await log_in(Access(system_account(cluster) or "", SUBJECTS), self.reach, cluster, time.time())
 
     async def _logins(self, cluster: Cluster, note: Callable[[str, str], None]) -> AccountLogins:
-        holders = self.reach.holders(operator_keys(cluster), cluster)
+        holders = self.reach.holders(trusted_signers(cluster), cluster)
         texts = [await self.reach.symphony_config(node.name) or b"" for node, _ in holders]
-        return AccountLogins({}, b"\n".join(texts).decode("utf-8", "replace"), makes_keys=True, note=note)
+        # a running server reads its file for every request
+        files = partial(self.reach.account_files, nodes=[node for node in cluster.nodes if not node.is_up])
+        return AccountLogins({}, b"\n".join(texts).decode("utf-8", "replace"), makes_keys=True, note=note, files=files)
 
     def _write(self, phase: str, account: str, public: str) -> None:
         self.journal.append(

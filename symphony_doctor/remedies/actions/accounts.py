@@ -15,13 +15,14 @@ from hashlib import sha256
 from typing import Any
 
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.formats.nats.jwt import JwtError, decode
+from symphony_doctor.formats.nats.jwt import decode
+from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.identity import Token
-from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.keys import system_account, trusted_signers
 from symphony_doctor.remedies.actions._words import (
     account_words,
     location_of,
@@ -64,7 +65,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
                 ("servers", str(len(running_nodes(cluster)))),
                 ("source", source),
                 ("files", "\n".join(paths)),
-                ("trusted", "\n".join(sorted(_trusted(cluster)))),
+                ("trusted", "\n".join(sorted(trusted_signers(cluster)))),
             ),
             title=f"Push the JWT of {account_words(cluster, key)} to all resolvers",
             where=f"resolvers of {', '.join(node.name for node in lacking_nodes)}",
@@ -84,7 +85,7 @@ def push_obstacle(token: Token, key: str, cluster: Cluster) -> str | None:
         return "it is not a JWT of this account"
     if not token.signature_valid:
         return "its signature is not valid"
-    if token.issuer not in _trusted(cluster):
+    if token.issuer not in trusted_signers(cluster):
         return "it is not signed by this cluster's operator"
     return _untimely(token.expires_at, token.not_before, cluster.observed_at)
 
@@ -93,24 +94,6 @@ def _untimely(expires: int | None, begins: int | None, now: float) -> str | None
     if expires is not None and expires <= now:
         return "it has expired"
     return "it is not valid yet" if begins is not None and begins > now else None
-
-
-def _trusted(cluster: Cluster) -> frozenset[str]:
-    """Return the keys that may sign accounts, as the server judges it: all nodes have one operator here."""
-    keys: set[str] = set()
-    for node in cluster.nodes:
-        if isinstance(node.operator, Seen):
-            keys |= set(node.operator.value.keys)
-            for token in node.operator.value.tokens:
-                keys |= set(token.signing_keys)
-    strict = {
-        token.subject
-        for node in cluster.nodes
-        if isinstance(node.operator, Seen)
-        for token in node.operator.value.tokens
-        if token.strict_signing
-    }
-    return frozenset(keys - strict)
 
 
 def _held(node: Node, key: str) -> Token | None:
@@ -173,16 +156,12 @@ async def _text(step: Step, action_io: ActionIO, servers: int) -> bytes:
 
 
 def _newer(candidates: Iterable[bytes], text: bytes, step: Step) -> bool:
-    chosen = decode(text).issued_at or 0
-    for content in candidates:
-        try:
-            other = decode(content, kind="account")
-        except JwtError:
-            continue
-        trusted = other.signature_valid and other.issuer in step["trusted"].split("\n")
-        if trusted and other.subject == step["account"] and (other.issued_at or 0) > chosen:
-            return True
-    return False
+    """Tell whether a push would replace a JWT that is not older."""
+    chosen = decode(text)
+    return any(
+        issued_at(other) >= issued_at(chosen) and claims_of(other) != claims_of(chosen)
+        for other in trusted_jwts(candidates, step["account"], step["trusted"].split("\n"))
+    )
 
 
 def _judge(text: bytes, step: Step, now: float) -> None:

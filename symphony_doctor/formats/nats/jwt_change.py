@@ -1,0 +1,103 @@
+"""Signing an account JWT anew: which copy to start from, which key may sign, and how every claim is kept.
+
+A resolver stores whatever is pushed, also an older JWT or one of a foreign operator. So all of this is judged here.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from symphony_doctor.formats.nats import jwt_make
+from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
+from symphony_doctor.formats.patterns import lazy_pattern
+
+_JWT: Final = lazy_pattern(r"eyJ[\w-]+\.[\w-]+\.[\w-]+")
+_OF_SIGNING: Final = frozenset({"iss", "iat", "jti"})
+
+
+class JwtChangeError(Exception):
+    """A JWT cannot be changed safely; the message says why."""
+
+
+def trusted_jwts(contents: Iterable[bytes], account: str, trusted: Collection[str]) -> Iterator[Jwt]:
+    """Yield the JWTs of an account that one of the ``trusted`` keys has signed, wherever they stand in the contents."""
+    texts = (text for content in contents for text in _JWT.findall(content.decode("ascii", "replace")))
+    for text in dict.fromkeys(texts):
+        try:
+            jwt = decode(text, kind="account")
+        except JwtError:
+            continue
+        if jwt.subject == account and jwt.signature_valid and jwt.issuer in trusted:
+            yield jwt
+
+
+def newest(jwts: Iterable[Jwt]) -> Jwt:
+    """Return the JWT that was issued last, even if it has expired: that is a way to lock an account.
+
+    Raises ``JwtChangeError`` if there is none, or if two of the same second differ in more than revocations.
+    """
+    every = list(jwts)
+    if not every:
+        raise JwtChangeError("the cluster's operator has signed none of its copies")
+    time = max(map(issued_at, every))
+    last = [each for each in every if issued_at(each) == time]
+    found = next((each for each in last if all(_covers(each, other) for other in last)), None)
+    if found is None:
+        raise JwtChangeError("two different JWTs were issued in the same second. Push the correct one first")
+    return found
+
+
+def _covers(jwt: Jwt, other: Jwt) -> bool:
+    """Tell whether a JWT has the claims of another one, and at most further revocations."""
+    revoked = dict(jwt.revocations)
+    return _content(jwt) == _content(other) and all(revoked.get(user, -1) >= at for user, at in other.revocations)
+
+
+def issued_at(jwt: Jwt) -> int:
+    """Return the time by which resolvers order JWTs."""
+    return jwt.issued_at or 0
+
+
+def claims_of(jwt: Jwt) -> dict[str, Any]:
+    """Return all claims of a JWT, also those that the doctor does not know."""
+    body = jwt.text.split(".")[1]
+    claims: dict[str, Any] = json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))
+    return claims
+
+
+def _content(jwt: Jwt) -> dict[str, Any]:
+    claims = claims_of(jwt)
+    (claims.get("nats") or {}).pop("revocations", None)
+    return {key: value for key, value in claims.items() if key not in _OF_SIGNING}
+
+
+def operator_seed(jwt: Jwt, seeds: Mapping[str, str], trusted: Collection[str]) -> str:
+    """Return the seed that signs a JWT anew: its issuer's, else another trusted one. Raises ``JwtChangeError``."""
+    if jwt.version == 1:
+        raise JwtChangeError("it has the format of version 1. Reissue it with nsc")
+    key = next((each for each in (jwt.issuer, *seeds) if each in seeds and each in trusted), None)
+    if key is None:
+        raise JwtChangeError("symphony.config has no seed of a key that the operator of the running servers lists")
+    return seeds[key]
+
+
+def with_entries(claims: dict[str, Any], name: str, *, add: Iterable[str] = (), remove: Iterable[str] = ()) -> None:
+    """Change a list in the claims, such as ``signing_keys``. Other entries stay, among them scoped keys."""
+    added, removed = list(add), list(remove)
+    entries = [each for each in claims["nats"].get(name) or () if each not in (*added, *removed)] + added
+    if entries:
+        claims["nats"][name] = entries
+    else:
+        claims["nats"].pop(name, None)
+
+
+def reissued(jwt: Jwt, claims: Mapping[str, Any], seed: str) -> Jwt:
+    """Return the successor of a JWT, with other claims.
+
+    It is dated one second after ``jwt``, and not now. Resolvers that synchronize keep the JWT that was issued last. So
+    a newer one, on a node that could not be asked, still replaces this one.
+    """
+    return decode(jwt_make.encode(claims, seed, issued_at=issued_at(jwt) + 1), kind="account")

@@ -1,0 +1,129 @@
+"""Temporary keys and the key of the system account on real resolvers that do not agree."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from symphony_doctor.errors import DoctorError
+from symphony_doctor.formats.nats import jwt_make, nkey
+from symphony_doctor.formats.nats.jwt import decode
+from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.lab import control, layout
+from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.lab.faults import common
+from symphony_doctor.model.action import Access
+from symphony_doctor.remedies import system_key
+from symphony_doctor.remedies.account_logins import AccountLogins
+from symphony_doctor.remedies.executor import endpoints_of
+from symphony_doctor.remedies.journal import Journal
+from symphony_doctor.remedies.repair_options import RepairOptions
+from symphony_doctor.remedies.step_io import connect
+from symphony_doctor.remedies.temporary_keys import TemporaryKeys
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.diagnose import new_secrets
+from symphony_doctor.workflows.gather import observe
+from symphony_doctor.workflows.reach import reach_of
+
+pytestmark = pytest.mark.cluster
+
+
+def new_key(kind: nkey.Kind) -> str:
+    return nkey.public_of_seed(nkey.create_seed(kind))
+
+
+def changed(lab: Lab, text: str, later: int, **more: object) -> str:
+    """Return a JWT with more claims, as its owner would sign it some seconds later."""
+    claims = claims_of(decode(text))
+    claims["nats"] |= more
+    return jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=claims["iat"] + later)
+
+
+def untidy(lab: Lab, text: str) -> str:
+    scoped = jwt_make.scoped_key(new_key(nkey.Kind.ACCOUNT), "reader", publish=["a.>"], subscribe=[])
+    revoked = {new_key(nkey.Kind.USER): int(time.time())}
+    return changed(lab, text, 10, revocations=revoked, signing_keys=[scoped], of_a_later_version={"x": [1]})
+
+
+def held(lab: Lab, account: str) -> list[dict[str, Any]]:
+    """Return the claims in the file of each resolver."""
+    return [claims_of(decode(common.jwt_file(lab, node.name, account).read_bytes()))["nats"] for node in lab.nodes]
+
+
+def logins(seed: str, noted: list[str]) -> AccountLogins:
+    return AccountLogins({}, f'"{seed}"', makes_keys=True, note=lambda _, key: noted.append(key))
+
+
+def test_a_temporary_key_keeps_the_claims_of_the_newest_jwt(start: Callable[..., Lab]) -> None:
+    lab = start()
+    alice, noted = common.user(lab, None), list[str]()
+    newest = untidy(lab, alice.jwt)
+    layout.write_private(common.jwt_file(lab, "node3", alice.key), newest)
+    wanted = claims_of(decode(newest))["nats"]
+
+    async def run() -> None:
+        async with lab.system_client("node1") as system:
+            foreign = logins(nkey.create_seed(nkey.Kind.OPERATOR), noted)
+            own = logins(lab.keys.identity.operator_seed, noted)
+            before = held(lab, alice.key)
+            assert "no seed of a key" in await foreign.obstacle(system, alice.key)
+            for refused, servers, words in ((foreign, 3, "no seed of a key"), (own, 4, "only 3 of 4 servers")):
+                with pytest.raises(DoctorError, match=words):
+                    await refused.log_in(system, alice.key, servers)
+            assert (held(lab, alice.key), noted) == (before, [])
+
+            assert await own.log_in(system, alice.key, 3) is not None
+            assert held(lab, alice.key) == [wanted | {"signing_keys": [*wanted["signing_keys"], *noted]}] * 3
+            meanwhile = changed(lab, common.jwt_file(lab, "node2", alice.key).read_text(), 10, description="new")
+            layout.write_private(common.jwt_file(lab, "node2", alice.key), meanwhile)
+            assert await own.remove_key(system, alice.key, noted[0], 3)
+
+    asyncio.run(run())
+    assert held(lab, alice.key) == [wanted | {"description": "new"}] * 3
+
+
+def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]) -> None:
+    lab = start()
+    alice = common.user(lab, None)
+    asyncio.run(lab.stop_node("node3"))
+    newest = untidy(lab, alice.jwt)
+    layout.write_private(common.jwt_file(lab, "node3", alice.key), newest)
+
+    async def run() -> None:
+        request = Request(directories=tuple(NodeDirectory(node.directory) for node in lab.nodes))
+        cluster = await observe(request, new_secrets())
+        reach, journal = reach_of(request, RepairOptions(), cluster), Journal(lab.root / "journal", lambda _: ())
+        journal.prepare()
+        keys, endpoints = TemporaryKeys(reach, journal, pytest.fail, 5, "lab"), endpoints_of(cluster, reach)
+        async with keys.log_in(Access(alice.key, ("a",)), cluster, endpoints) as user, connect(endpoints, user, 5):
+            assert keys.left(cluster)
+        assert not keys.left(cluster)
+
+    asyncio.run(run())
+    assert held(lab, alice.key) == [claims_of(decode(newest))["nats"]] * 3
+
+
+def test_the_system_key_keeps_a_newer_jwt_of_a_node_that_was_not_read(start: Callable[..., Lab]) -> None:
+    lab = start()
+    account = lab.keys.identity.system
+    newest = untidy(lab, account.jwt)
+
+    async def run() -> str:
+        request = Request(directories=(NodeDirectory(lab.node("node1").directory),))
+        cluster = await observe(request, new_secrets())
+        key = (await system_key.find(reach_of(request, RepairOptions(), cluster), cluster, 5)).with_key()
+        async with lab.system_client() as system:
+            # in place of the restart of node1
+            await control.push_account(system, key.jwt.text, expect=3)
+        layout.write_private(common.jwt_file(lab, "node3", account.key), newest)
+        await key.push(await key.accepting())
+        return nkey.public_of_seed(key.seed or "")
+
+    public, wanted = asyncio.run(run()), claims_of(decode(newest))["nats"]
+    for claims in held(lab, account.key):
+        assert claims == wanted | {"signing_keys": [*wanted["signing_keys"], public], "tags": claims["tags"]}
