@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 import click
 
@@ -16,6 +17,7 @@ from symphony_doctor.formats.printable import printable
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
+from symphony_doctor.workflows.second_sample import sampled_again
 
 NO, UNKNOWN = 1, 3
 
@@ -27,8 +29,8 @@ NO, UNKNOWN = 1, 3
 def command(request: Request, names: tuple[str, ...], *, is_json: bool) -> int:
     """Check whether NODEs can be stopped now, for example for an upgrade.
 
-    The cluster must keep its quorum, every stream must stay available, and the next start of the nodes must not delete
-    data. Exit status 0 is yes, 1 is no, 3 is unknown. Ask again before each further node.
+    The cluster must keep its quorum, and every stream and durable consumer must stay available. Neither the stop nor
+    the next start may lose data. Exit status 0 is yes, 1 is no, 3 is unknown. Ask again before each further node.
 
     \b
     Examples:
@@ -44,6 +46,8 @@ def command(request: Request, names: tuple[str, ...], *, is_json: bool) -> int:
         nodes = ", ".join(printable(node.name) for node in cluster.nodes) or "none"
         raise UsageError(f"The cluster has no node {missing[0]}. Its nodes: {nodes}")
     found = stopping(cluster, names)
+    if found.needs_second_sample and request.is_live:
+        found = stopping(run_interruptible(sampled_again(cluster, partial(observe, request, known))), names)
     text = (
         json.dumps(stopping_document(found), indent=2)
         if is_json

@@ -108,6 +108,14 @@ class Disk(Struct, frozen=True):
         return 100 * (1 - self.free_files / self.files) if self.files > 0 else 0.0
 
 
+class ConsumerAssignment(Struct, frozen=True, gc=False):
+    """A durable consumer that the meta group knows: ``peers`` by id hold its position."""
+
+    name: str
+    peers: tuple[str, ...]
+    is_in_memory: bool = False
+
+
 class Assignment(Struct, frozen=True):
     """A stream that the meta group knows: ``peers`` by id hold its replicas, ``consumers`` are its durable ones."""
 
@@ -121,6 +129,8 @@ class Assignment(Struct, frozen=True):
     config: StreamConfig | None = None
     """only where the servers cannot be asked for it"""
     raft_group: str = ""
+    narrow_consumers: tuple[ConsumerAssignment, ...] = ()
+    """durable consumers that stop with one node: they have one replica or two"""
 
 
 class MetaStore(Struct, frozen=True):
@@ -293,6 +303,14 @@ class Consumer(Struct, frozen=True, gc=False):
     has_conditions: bool = False
     unheard: tuple[str, ...] = ()
     repeated: int = 0
+    is_durable: bool = False
+    """its position outlasts its client: it has a durable name, or acknowledgements and an hour's inactive threshold"""
+    is_in_memory: bool = False
+    """it is configured to keep its position in memory; on a stream in memory every consumer does"""
+    num_replicas: int = 0
+    """as configured; 0 for as many as its stream has"""
+    followers: tuple[str, ...] = ()
+    """the other servers with a replica, by name or else by peer id"""
 
 
 class MetaView(Struct, frozen=True):

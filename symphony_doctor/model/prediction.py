@@ -142,7 +142,7 @@ class Prediction:
                 for name in every
                 if (mine := tuple(key for key in last if self.peer(name) in self.copies[key]))
             )
-            if not self._is_complete:
+            if not self.is_complete:
                 unknown += (
                     (name, Missing.of(Reason.UNKNOWN, detail=f"whether {name} has the only copy of a stream"))
                     for name in every
@@ -253,7 +253,7 @@ class Prediction:
         )
 
     @cached_property
-    def _is_complete(self) -> bool:
+    def is_complete(self) -> bool:
         """Tell whether every stream of the meta group is known: a disk that is behind the leader does not tell."""
         if self._all_answer:
             return True
@@ -626,11 +626,13 @@ class Prediction:
         return told.name if told is not None else name_of_peer(peer, self._by_server_name) or peer
 
     def peer(self, name: str) -> str:
-        """Return the peer id of a node; a name that is not a node's counts as an id."""
+        """Return the peer id of a node; a name that is not a node's or a former peer's counts as an id."""
         node = self._cluster.node(name)
-        if node is None:
-            return name
-        return peer_id(node.peer_name)
+        if node is not None:
+            return peer_id(node.peer_name)
+        # a server that restarted without its peers knows their ids alone
+        metas = (meta.value for each in self._cluster.nodes if isinstance(meta := _meta(each), Seen))
+        return peer_id(name) if any(peer_id(name) in meta.peers for meta in metas) else name
 
     def _is_answering(self, name: str) -> bool:
         node = self._cluster.node(name)
@@ -700,7 +702,7 @@ class Prediction:
         if isinstance(meta, Seen):
             if meta.value.assignments is None and not meta.value.index:
                 pass
-            elif meta.value.assignments is None and not self._is_complete:
+            elif meta.value.assignments is None and not self.is_complete:
                 return
             # what this node knew and the newest state does not was deleted on purpose while the node was down
             before = {StreamKey(each.account, each.stream) for each in meta.value.assignments or ()}

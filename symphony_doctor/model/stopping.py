@@ -10,23 +10,25 @@ from symphony_doctor.model.access import Means
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Seen
-from symphony_doctor.model.jetstream import Stream, StreamState
+from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.next_start import cannot_start
-from symphony_doctor.model.prediction import Loss, Prediction
+from symphony_doctor.model.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
+from symphony_doctor.model.prediction import Loss, PossibleLoss, Prediction
 from symphony_doctor.model.quorum import quorum_of
+from symphony_doctor.model.replica_sync import Group, Shortfall
 
 
 class StoppedStream(Struct, frozen=True):
-    """A stream that would have ``left`` replicas that are up and in sync, of which it needs ``needed``."""
+    """A stream that would have ``left`` replicas that are up and in sync, of which it needs ``needed``.
+
+    ``behind`` are the replicas that stay up and lack messages. A mirror is one only if its origin cannot fill it again.
+    """
 
     stream: Stream
     left: int
     needed: int
-
-    @property
-    def is_lost(self) -> bool:
-        """Tell whether its messages would be gone: a memory stream keeps them only on the servers that run."""
-        return self.left == 0 and not self.stream.config.is_file
+    behind: tuple[Shortfall, ...] = ()
 
 
 class Stopping(Struct, frozen=True):
@@ -52,6 +54,12 @@ class Stopping(Struct, frozen=True):
     """nodes whose server refuses to start again with its present configuration"""
     loading: tuple[str, ...] = ()
     """nodes whose server still loads its streams: a stop makes it begin again"""
+    lost: tuple[OnlyCopy, ...] = ()
+    """what these nodes alone have in memory"""
+    stopped_consumers: tuple[PlacedConsumer, ...] = ()
+    """durable consumers that have no quorum without these nodes"""
+    needs_second_sample: bool = False
+    """replicas were behind in the only sample, as they are at any moment on a busy stream"""
 
     @property
     def keeps_quorum(self) -> bool:
@@ -62,57 +70,94 @@ class Stopping(Struct, frozen=True):
     def is_safe(self) -> bool:
         """Tell whether nothing speaks against it; with ``unknown`` evidence that proves nothing."""
         return self.keeps_quorum and not (
-            self.unavailable or self.consumers or self.dangers or self.unstartable or self.loading
+            self.unavailable
+            or self.consumers
+            or self.dangers
+            or self.unstartable
+            or self.loading
+            or self.lost
+            or self.stopped_consumers
         )
 
 
-def stopping(cluster: Cluster, names: Iterable[str]) -> Stopping:
-    """Predict what stopping nodes, by name, would do now."""
+def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False) -> Stopping:
+    """Predict what stopping nodes, by name, would do now.
+
+    A preview believes a leader that calls a replica current, where only a second sample could refute it.
+    """
     nodes = tuple(dict.fromkeys(names))
-    staying = {node.peer_name for node in cluster.nodes if node.is_up and node.name not in nodes}
     quorum = quorum_of(cluster)
     members = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members}
-    unavailable, weakened, mirrors = [], 0, 0
-    for stream in cluster.streams:
-        if stream.state is not None and stream.by_leader:
-            left, size = _left(stream.state, staying), len(stream.state.replicas) + 1
-        elif stream.assigned:
-            # at best, if all of its replicas are in sync
-            left, size = len(stream.assigned.difference(nodes)), stream.config.num_replicas
-        else:
-            continue
-        if stream.config.mirror is not None and left < size // 2 + 1:
-            mirrors += 1
-        elif left < size // 2 + 1:
-            unavailable.append(StoppedStream(stream, left, size // 2 + 1))
-        elif left < size:
-            weakened += 1
-    risks = Prediction(cluster).forecast(Operation.RESTART, nodes).risks
+    prediction = Prediction(cluster)
+    holdings = Holdings(cluster, prediction)
+    streams = _Streams(cluster, nodes, holdings, is_preview=is_preview)
+    risks = (*prediction.forecast(Operation.RESTART, nodes).risks, *holdings.lost_with(Operation.RESTART, nodes))
+    possible = (each for each in (*risks, *streams.possible_losses) if isinstance(each, PossibleLoss))
+    gone = {prediction.peer(node.name) for node in cluster.nodes if node.name in nodes and not node.is_down}
+    # without the system account, the other reasons say what to do
+    unknown = tuple(_unknown(cluster, nodes))
+    explained = {name for name, _ in unknown}
+    unknown += tuple((each.node, each.missing.why) for each in possible if each.node not in explained)
+    if streams.doubtful:
+        unknown += (("", f"whether the replicas of {streams.doubtful} streams are in sync. Use --samples 2"),)
     return Stopping(
         nodes=nodes,
         peers_left=len(members.difference(nodes)),
         peers_needed=quorum.needed,
-        unavailable=tuple(unavailable),
-        weakened=weakened,
-        mirrors=mirrors,
-        consumers=tuple(sorted(_weak_consumers(cluster, staying))),
+        unavailable=tuple(streams.unavailable),
+        weakened=streams.weakened,
+        mirrors=streams.mirrors,
+        consumers=tuple(sorted(_weak_consumers(cluster, streams.staying))),
         dangers=tuple(each for each in risks if isinstance(each, Loss)),
-        unknown=(
-            *_unknown(cluster, nodes),
-            *((each.node, each.missing.why) for each in risks if not isinstance(each, Loss)),
-        ),
+        unknown=tuple(dict.fromkeys(unknown)),
         down=tuple(node.name for node in cluster.nodes if node.is_down and node.name in nodes),
         unstartable=tuple(
             node.name for node in cluster.nodes if node.is_up and node.name in nodes and cannot_start(node)
         ),
         loading=tuple(node.name for node in cluster.nodes if node.name in nodes and node.loading),
+        lost=tuple(each for each in risks if isinstance(each, OnlyCopy)),
+        stopped_consumers=tuple(each for each in holdings.consumers if each.peers & gone),
+        needs_second_sample=streams.may_catch_up and isinstance(cluster.earlier, Missing),
     )
 
 
-def _left(state: StreamState, staying: set[str]) -> int:
-    """Count the replicas that are in sync on servers that keep running."""
-    replicas = sum(each.name in staying for each in state.replicas if each.current and not each.offline)
-    return replicas + (state.leader in staying)
+class _Streams:
+    """The streams of a cluster, sorted by what the stop of some nodes does to them."""
+
+    def __init__(self, cluster: Cluster, nodes: tuple[str, ...], holdings: Holdings, *, is_preview: bool) -> None:
+        self._nodes, self._origins = nodes, holdings.origins
+        self._stopping = {node.peer_name for node in cluster.nodes if node.name in nodes and not node.is_down}
+        self.staying = {node.peer_name for node in cluster.nodes if node.is_up and node.name not in nodes}
+        self.unavailable: list[StoppedStream] = []
+        self.possible_losses: list[PossibleLoss] = []
+        self.weakened = self.mirrors = self.doubtful = 0
+        self.may_catch_up = False
+        for stream in cluster.streams:
+            if (group := holdings.sync.group(stream, self._stopping)) is not None:
+                self._add_group(stream, group, is_preview=is_preview)
+            elif stream.assigned:
+                # at best, if all of its replicas are in sync
+                self._add(stream, len(stream.assigned.difference(nodes)), stream.config.num_replicas)
+
+    def _add_group(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
+        up, needed = group.members & self.staying, group.size // 2 + 1
+        left, at_best = len(up & group.in_sync), len(up & (group.in_sync | group.doubtful))
+        self.may_catch_up |= left < needed <= len(up)
+        self.doubtful += not is_preview and left < needed <= at_best
+        self._add(stream, at_best, group.size, tuple(each for each in group.behind if each.server in up))
+
+    def _add(self, stream: Stream, left: int, size: int, behind: tuple[Shortfall, ...] = ()) -> None:
+        needed = size // 2 + 1
+        if left >= needed:
+            self.weakened += left < size
+            return
+        refill = self._origins.refill(stream) if stream.config.mirror is not None else Refill.PARTIAL
+        if refill is Refill.PARTIAL:
+            self.unavailable.append(StoppedStream(stream, left, needed, behind))
+            return
+        self.mirrors += 1
+        if refill is Refill.UNKNOWN and (holders := (stream.listed_by | stream.assigned).intersection(self._nodes)):
+            self.possible_losses.append(unknown_origin(stream, min(holders)))
 
 
 def _is_listed(cluster: Cluster) -> bool:

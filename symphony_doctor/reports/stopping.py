@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from symphony_doctor.model.prediction import Danger
-from symphony_doctor.model.stopping import Stopping
-from symphony_doctor.reports._words import listing, plural, shorten
+from symphony_doctor.model.stopping import StoppedStream, Stopping
+from symphony_doctor.reports._words import listing, one_line, plural, shorten
 
 _MOST: Final = 5
 
@@ -47,16 +47,23 @@ def reasons_against(found: Stopping) -> Iterator[str]:
             f"- Quorum: {plural(found.peers_left, 'node')} would remain up, {found.peers_needed} are needed. "
             "All writes would stop. Start the nodes that are down first."
         )
+    if found.lost:
+        yield "- Data that is only in memory would be lost:"
+        yield from _some([one_line(each.words) for each in found.lost])
+        yield "  Scale these to more replicas first, or back them up."
     if found.unavailable:
         yield f"- {plural(len(found.unavailable), 'stream')} would be unavailable:"
-        for each in found.unavailable[:_MOST]:
-            account = shorten(each.stream.account_name or each.stream.account)
-            lost = "; its messages are only in memory and would be lost" if each.is_lost else ""
-            replicas = plural(each.stream.config.num_replicas, "replica")
-            yield f"    {shorten(each.stream.name, 40)} of account {account} ({replicas}{lost})"
-        if len(found.unavailable) > _MOST:
-            yield f"    and {len(found.unavailable) - _MOST} more"
+        yield from _some([_stream_words(each) for each in found.unavailable])
         yield "  Scale them to more replicas first, or wait until their replicas are in sync."
+    if found.stopped_consumers:
+        yield f"- {plural(len(found.stopped_consumers), 'consumer')} would deliver nothing:"
+        yield from _some(
+            [
+                f"{shorten(each.stream.name, 40)} > {shorten(each.name, 40)} ({plural(len(each.peers), 'replica')})"
+                for each in found.stopped_consumers
+            ]
+        )
+        yield "  Scale them to 3 replicas first: nats consumer edit STREAM CONSUMER --replicas 3"
     if found.consumers:
         yield (
             f"- {plural(len(found.consumers), 'consumer')} could stop because a replica is already missing: "
@@ -74,6 +81,23 @@ def reasons_against(found: Stopping) -> Iterator[str]:
         yield f"- Unknown{f' for {node}' if node else ''}: {why}"
 
 
+def _some(lines: list[str]) -> Iterator[str]:
+    yield from (f"    {each}" for each in lines[:_MOST])
+    if len(lines) > _MOST:
+        yield f"    and {len(lines) - _MOST} more"
+
+
+def _stream_words(stopped: StoppedStream) -> str:
+    stream = stopped.stream
+    notes = [plural(stream.config.num_replicas, "replica")]
+    notes += (f"{shorten(each.server)} is behind by {plural(each.messages, 'message')}" for each in stopped.behind)
+    if stream.config.mirror is not None:
+        notes.append("its origin drops messages that this mirror keeps")
+    return (
+        f"{shorten(stream.name, 40)} of account {shorten(stream.account_name or stream.account)} ({'; '.join(notes)})"
+    )
+
+
 def stopping_document(found: Stopping) -> dict[str, Any]:
     """Return the same for programs."""
     return {
@@ -81,12 +105,30 @@ def stopping_document(found: Stopping) -> dict[str, Any]:
         "ok": None if found.is_safe and found.unknown else found.is_safe,
         "quorum": {"left": found.peers_left, "needed": found.peers_needed},
         "unavailable_streams": [
-            {"account": each.stream.account, "name": each.stream.name, "replicas_left": each.left}
+            {
+                "account": each.stream.account,
+                "name": each.stream.name,
+                "replicas_left": each.left,
+                "behind": [{"server": copy.server, "messages": copy.messages} for copy in each.behind],
+            }
             for each in found.unavailable
         ],
         "weakened_streams": found.weakened,
         "paused_mirrors": found.mirrors,
         "weak_consumers": list(found.consumers),
+        "stopped_consumers": [
+            {"account": each.stream.account, "stream": each.stream.name, "name": each.name}
+            for each in found.stopped_consumers
+        ],
+        "lost": [
+            {
+                "kind": each.content.value,
+                "account": each.account,
+                "stream": each.stream,
+                "consumer": each.consumer or None,
+            }
+            for each in found.lost
+        ],
         "data_at_risk": [
             {"node": loss.node, "reason": loss.danger.value, "streams": [key.name for key in loss.streams]}
             for loss in found.dangers

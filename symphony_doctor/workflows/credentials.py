@@ -161,10 +161,10 @@ def _obstacle(cluster: Cluster, name: str) -> str:
     node = cluster.node(name)
     if node is None or not node.is_up or cluster.size == 1:
         return obstacle(cluster, name, Operation.START)
-    found = stopping(cluster, (name,))
-    # a stream with one replica is away for seconds, and cannot be scaled without credentials
-    harmed = tuple(each for each in found.unavailable if each.is_lost or each.stream.config.num_replicas > 1)
-    reasons = reasons_against(replace(found, unavailable=harmed, unknown=()))
+    found = stopping(cluster, (name,), is_preview=True)
+    # a stream or a consumer with one replica is away for seconds, and cannot be scaled without credentials
+    harmed = tuple(each for each in found.unavailable if each.stream.config.num_replicas > 1)
+    reasons = reasons_against(replace(found, unavailable=harmed, stopped_consumers=(), unknown=()))
     return " ".join(each.strip().removeprefix("- ") for each in reasons)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from itertools import takewhile
 from typing import Final
 
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from symphony_doctor.model.command import Command, Operation, without_sudo
 from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.only_copies import lost_with
 from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
 from symphony_doctor.model.prediction import Prediction
 from symphony_doctor.model.quorum import absent_members
@@ -25,12 +27,16 @@ from symphony_doctor.remedies.step_io import ELECTION
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.plan import PlannedRestart
 from symphony_doctor.reports.stopping import reasons_against
+from symphony_doctor.workflows.second_sample import sampled_again
 
 Look = Callable[[], Awaitable[tuple[Report, Cluster]]]
 Tell = Callable[[str], None]
 
 _WITHIN: Final = 180.0
 """Seconds in which a node must be healthy again before the next one is restarted."""
+
+_CATCH_UP: Final = 60.0
+"""Seconds for which a restart waits for replicas on the other nodes that are behind."""
 
 _HEALTH: Final = ("QU", "SV004", "JS003", "JS004", "JS006")
 """Checks that must find nothing new before the next node is restarted."""
@@ -93,8 +99,8 @@ def _looks(command: Command) -> bool:
     return words[0] in _LOOKS or words[:2] == ("nats", "server")
 
 
-def obstacle(cluster: Cluster, name: str, operation: Operation) -> str:
-    """Return why a node must not be started or restarted now; nothing where it may."""
+def obstacle(cluster: Cluster, name: str, operation: Operation, *, is_preview: bool = False) -> str:
+    """Return why a node must not be started or restarted now; nothing where it may. See ``stopping``."""
     for risk in Prediction(cluster).forecast(operation, (name,)).risks:
         return danger_words(risk)
     node = cluster.node(name)
@@ -102,16 +108,37 @@ def obstacle(cluster: Cluster, name: str, operation: Operation) -> str:
         return "its data is not known to be on a persistent volume, and a new pod would start without it"
     if operation is Operation.START or cluster.size == 1 or node is None or not node.is_up:
         return ""
-    found = stopping(cluster, (name,))
-    if name in absent_members(cluster) and not any(each.is_lost for each in found.unavailable):
+    found = stopping(cluster, (name,), is_preview=is_preview)
+    if name in absent_members(cluster) and not lost_with(cluster, operation, (name,)):
         # the other nodes work without it already
         return ""
     if found.is_safe and not found.unknown:
         return ""
-    reason = next(reasons_against(found), "").lstrip("- ")
-    return (
-        f"{reason} {listing([each.stream.name for each in found.unavailable], 3)}" if reason.endswith(":") else reason
-    )
+    reason, *rest = reasons_against(found)
+    names = takewhile(lambda line: line.startswith("    "), rest)
+    return f"{reason.removeprefix('- ')} {listing(map(str.strip, names), 3)}".strip()
+
+
+async def _gate(
+    look: Look, seen: tuple[Report, Cluster], name: str, operation: Operation
+) -> tuple[Report, Cluster, str]:
+    """Return the newest diagnosis and the obstacle, after waiting for elections and for replicas that catch up."""
+    report, cluster = seen
+
+    async def observe() -> Cluster:
+        nonlocal report
+        report, found = await look()
+        return found
+
+    start = time.monotonic()
+    while why := obstacle(cluster, name, operation):
+        found, waited = stopping(cluster, (name,)), time.monotonic() - start
+        is_behind = operation is not Operation.START and any(each.behind for each in found.unavailable)
+        is_passing = (_is_electing(cluster) and waited < ELECTION) or (is_behind and waited < _CATCH_UP)
+        if not (found.needs_second_sample or is_passing):
+            break
+        cluster = await sampled_again(cluster, observe)
+    return report, cluster, why
 
 
 def planned_restarts(
@@ -126,7 +153,7 @@ def planned_restarts(
     found = []
     for name, operation in due(left, (Outcome(each, Verdict.WRITTEN, "") for each in every)).items():
         commands = shells[name].control_commands(operation) if name in shells else ()
-        found.append(PlannedRestart(name, "; ".join(commands), obstacle(cluster, name, operation)))
+        found.append(PlannedRestart(name, "; ".join(commands), obstacle(cluster, name, operation, is_preview=True)))
     return tuple(found)
 
 
@@ -160,11 +187,7 @@ async def restart_nodes(
     }:
         name, operation = next(iter(left.items()))
         done.add(name)
-        until = time.monotonic() + ELECTION
-        # an election ends within seconds
-        while (why := obstacle(cluster, name, operation)) and _is_electing(cluster) and time.monotonic() < until:
-            await asyncio.sleep(1)
-            report, cluster = await look()
+        report, cluster, why = await _gate(look, (report, cluster), name, operation)
         if why:
             tell(f"{name} was not restarted: {why}")
             continue

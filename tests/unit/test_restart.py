@@ -162,7 +162,8 @@ def test_a_node_without_routes_is_restarted_though_it_has_single_copies() -> Non
     assert absent_members(apart) == {"node2"}
     single = next(each for each in cluster.streams if each.state is not None and each.config.mirror is None)
     assert single.state is not None
-    single = replace(single, state=replace(single.state, leader="node2", replicas=()))
+    config = replace(single.config, num_replicas=1)
+    single = replace(single, config=config, state=replace(single.state, leader="node2", replicas=()))
     assert "1 stream would be unavailable" in obstacle(replace(cluster, streams=(single,)), "node2", Operation.RESTART)
     assert obstacle(replace(apart, streams=(single,)), "node2", Operation.RESTART) == ""
     assert "at risk" in Prediction(apart).obstacle(needs_quorum=True)

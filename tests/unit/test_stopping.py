@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.prediction import Danger
 from symphony_doctor.model.server import Running
@@ -49,7 +49,7 @@ def test_a_replica_that_is_behind_counts_for_nothing() -> None:
     state = next(each.state for each in cluster.streams if each.state is not None and each.config.num_replicas > 1)
     assert state is not None
     behind, other = state.replicas
-    late = changed(cluster, replicas=(replace(behind, current=False, lag=90), other))
+    late = changed(replace(cluster, earlier=ONE_SAMPLE), replicas=(replace(behind, current=False, lag=90), other))
     found = stopping(late, [other.name])
     assert [(each.left, each.needed) for each in found.unavailable] == [(1, 2)]
     assert stopping(late, [behind.name]).unavailable == ()

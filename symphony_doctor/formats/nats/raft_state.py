@@ -18,7 +18,7 @@ from msgspec import Struct
 from symphony_doctor.formats.nats import s2
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.model.jetstream import Assignment, StreamConfig
+from symphony_doctor.model.jetstream import Assignment, ConsumerAssignment, StreamConfig
 
 LARGEST_STATE: Final = 256 * 1024 * 1024
 """Bytes of an uncompressed snapshot; one of 50,000 streams has about 60 MB."""
@@ -36,6 +36,9 @@ _SNAPSHOT_NAME: Final = lazy_pattern(r"snap\.(\d{1,20})\.(\d{1,20})")
 
 ReadConfig: TypeAlias = Callable[[bytes, str], StreamConfig]
 """Decodes the JSON of a stream's configuration, given with the stream's name."""
+
+_REDUNDANT: Final = 3
+"""Replicas from which on a group keeps its quorum without one of them."""
 
 
 class RaftStateError(ValueError):
@@ -79,6 +82,7 @@ class _Config(Struct):
 
 class _ConsumerConfig(Struct):
     durable_name: str = ""
+    mem_storage: bool = False
 
 
 class _Consumer(Struct):
@@ -86,6 +90,7 @@ class _Consumer(Struct):
     name: str = ""
     stream: str = ""
     consumer: _ConsumerConfig | None = None
+    group: _Group | None = None
 
 
 class _Stream(Struct):
@@ -252,7 +257,16 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
         is_mirror=config.mirror is not None,
         config=read_config(bytes(stream.stream), config.name) if read_config is not None else None,
         raft_group=stream.group.name if stream.group else "",
+        narrow_consumers=tuple(_narrow(stream.Consumers or ())),
     )
+
+
+def _narrow(consumers: Iterable[_Consumer]) -> Iterator[ConsumerAssignment]:
+    """Yield the durable consumers that lose their quorum with one peer."""
+    for each in consumers:
+        peers = each.group.peers if each.group else None
+        if each.consumer and each.consumer.durable_name and peers and len(peers) < _REDUNDANT:
+            yield ConsumerAssignment(each.name, peers, each.consumer.mem_storage)
 
 
 def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: ReadConfig | None) -> None:
@@ -263,8 +277,10 @@ def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: R
             stream = _assignment(msgspec.json.decode(rest, type=_Stream), read_config)
             before = known.pop((stream.account, stream.stream), stream)
             if operation != _Operation.REMOVE_STREAM:
-                consumers = stream.consumers or before.consumers
-                known[stream.account, stream.stream] = msgspec.structs.replace(stream, consumers=consumers)
+                newest = stream if stream.consumers else before
+                known[stream.account, stream.stream] = msgspec.structs.replace(
+                    stream, consumers=newest.consumers, narrow_consumers=newest.narrow_consumers
+                )
             return
         if operation == _Operation.ASSIGN_COMPRESSED_CONSUMER:
             rest = s2.decode_stream(rest, LARGEST_STATE)
@@ -278,4 +294,9 @@ def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: R
     if stream_known is not None:
         others = tuple(each for each in stream_known.consumers if each != consumer.name)
         is_kept = operation != _Operation.REMOVE_CONSUMER and consumer.consumer and consumer.consumer.durable_name
-        known[key] = msgspec.structs.replace(stream_known, consumers=(*others, consumer.name) if is_kept else others)
+        narrow = tuple(each for each in stream_known.narrow_consumers if each.name != consumer.name)
+        known[key] = msgspec.structs.replace(
+            stream_known,
+            consumers=(*others, consumer.name) if is_kept else others,
+            narrow_consumers=(*narrow, *_narrow((consumer,))) if is_kept else narrow,
+        )

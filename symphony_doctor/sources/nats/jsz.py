@@ -30,6 +30,8 @@ _TENTH = 100_000_000
 """Nanoseconds in a tenth of a second."""
 _SILENT = 10.0
 """Seconds after which a leader counts a replica as not heard (raft.go: lost quorum interval)."""
+_LASTING = 3600
+"""Seconds of an inactive threshold from which on a client expects to find its consumer again after a pause."""
 _NEEDED_LEVEL = re.compile(rb'"_nats\.req\.level":"(\d{1,4})"')
 
 
@@ -163,6 +165,10 @@ class _ConsumerConfig(msgspec.Struct):
     max_ack_pending: Whole = 0
     ack_policy: str = ""
     priority_policy: str = "none"
+    durable_name: str = ""
+    inactive_threshold: Whole = 0
+    mem_storage: bool = False
+    num_replicas: Whole = 0
 
 
 class _ConsumerDetail(msgspec.Struct):
@@ -204,16 +210,16 @@ def consumers(page: JszConsumers) -> Iterator[Consumer]:
             for each in stream.consumer_detail or ():
                 group = each.cluster or _StreamCluster()
                 if group.leader not in {replica.name for replica in group.replicas or ()}:
-                    yield _consumer(account.id or account.name, stream.name, each, group.leader)
+                    yield _consumer(account.id or account.name, stream.name, each, group)
 
 
-def _consumer(account: str, stream: str, each: _ConsumerDetail, leader: str) -> Consumer:
+def _consumer(account: str, stream: str, each: _ConsumerDetail, group: _StreamCluster) -> Consumer:
     times = (each.created, each.delivered.last_active, each.ack_floor.last_active)
     return Consumer(
         account=account,
         stream=stream,
         name=each.name,
-        leader=leader,
+        leader=group.leader,
         waiting=counted(each.num_pending),
         unacknowledged=counted(each.num_ack_pending),
         limit=max(0, each.config.max_ack_pending) if each.config.ack_policy != "none" else 0,
@@ -224,6 +230,11 @@ def _consumer(account: str, stream: str, each: _ConsumerDetail, leader: str) -> 
         has_conditions=each.config.priority_policy not in {"", "none"},
         unheard=tuple(_unheard(each)),
         repeated=_repeated(each.ack_floor, each.delivered) if each.num_ack_pending else 0,
+        is_durable=bool(each.config.durable_name)
+        or (each.config.ack_policy != "none" and each.config.inactive_threshold >= _LASTING * _NANOSECONDS),
+        is_in_memory=each.config.mem_storage,
+        num_replicas=counted(each.config.num_replicas),
+        followers=tuple(replica.label for replica in _replicas(group.replicas)),
     )
 
 

@@ -1,0 +1,124 @@
+"""Whether a mirror can be filled again from its origin.
+
+A mirror copies what its origin has at that moment. What the origin has dropped is in the mirror alone.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from functools import cached_property
+from typing import Final
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
+from symphony_doctor.model.policy import SYSTEM_BUCKETS
+
+_NANOSECONDS: Final = 1e9
+
+_LONGEST_STOP: Final = 3600.0
+"""Seconds for which a node is expected to be down at most."""
+
+_SAMPLING: Final = 60.0
+"""Seconds by which the responses of two servers can be apart."""
+
+_LIMITS: Final = ("max_msgs", "max_bytes", "max_age", "max_msgs_per_subject")
+
+
+class Refill(Enum):
+    """What the origin of a mirror can give it again."""
+
+    WHOLE = auto()
+    PARTIAL = auto()
+    """the origin has dropped messages that the mirror keeps, or is about to"""
+    UNKNOWN = auto()
+    """the origin is in another cluster or domain, or no server reports it"""
+
+
+def is_system_view(name: str, storage: str) -> bool:
+    """Tell whether a mirror is a user's view of a system bucket, which Symphony creates again."""
+    return storage != "file" and name in SYSTEM_BUCKETS
+
+
+class Origins:
+    """The origins of the mirrors of a cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def of(self, mirror: Stream) -> tuple[Stream, ...]:
+        """Return the streams that can be the origin of a mirror: several accounts can export one of that name."""
+        name, api = mirror.config.mirror or "", _setting(mirror.config, "mirror.external.api")
+        if not api:
+            return tuple(filter(None, [self._cluster.stream(mirror.account, name)]))
+        if api.startswith("$JS."):
+            return ()  # the prefix of a JetStream domain
+        originals, mirrors = self._by_name.get(name, ([], []))
+        return tuple(each for each in originals or mirrors if each.account != mirror.account)
+
+    def refill(self, mirror: Stream) -> Refill:
+        """Tell whether a mirror would have the same messages after a stop, even if it started empty."""
+        if is_system_view(mirror.config.mirror or "", mirror.config.storage):
+            return Refill.WHOLE
+        found = {_refill(mirror, origin, self._cluster.observed_at) for origin in self.of(mirror)}
+        return found.pop() if len(found) == 1 else Refill.UNKNOWN
+
+    @cached_property
+    def _by_name(self) -> dict[str, tuple[list[Stream], list[Stream]]]:
+        found: dict[str, tuple[list[Stream], list[Stream]]] = {}
+        for each in self._cluster.streams:
+            found.setdefault(each.name, ([], []))[each.config.mirror is not None].append(each)
+        return found
+
+
+def _refill(mirror: Stream, origin: Stream, now: float) -> Refill:
+    if mirror.state is None or origin.state is None:
+        return Refill.UNKNOWN
+    is_partial = _drops_sooner(origin.state, mirror.config, now) or _has_more(mirror.state, origin.state, now)
+    return Refill.PARTIAL if is_partial else Refill.WHOLE
+
+
+def _drops_sooner(origin: StreamState, mirror: StreamConfig, now: float) -> bool:
+    """Tell whether the origin is near a limit that the mirror does not have."""
+    config = origin.config
+    if _setting(config, "retention") not in {"", "limits"}:
+        return True
+    is_refusing = _setting(config, "discard") == "new"
+    is_near = {
+        "max_msgs": not is_refusing and 2 * origin.messages >= _limit(config, "max_msgs"),
+        "max_bytes": not is_refusing and 2 * origin.stored_bytes >= _limit(config, "max_bytes"),
+        "max_age": now + _LONGEST_STOP - (origin.first_at if origin.messages else now) >= _max_age(config),
+        "max_msgs_per_subject": True,
+    }
+    return any(is_near[key] and _limit(config, key) < _limit(mirror, key) for key in _LIMITS)
+
+
+def _has_more(mirror: StreamState, origin: StreamState, now: float) -> bool:
+    """Tell whether the origin lacks messages of the mirror. The two were not read at the same instant."""
+    expires = mirror.first_at + _max_age(mirror.config) < now + _SAMPLING
+    if not mirror.messages or expires:
+        return False
+    ahead = mirror.last_sequence - origin.last_sequence
+    # an origin with limits has already replaced messages that a mirror which is behind still has
+    is_comparable = ahead >= 0 or all(_limit(origin.config, key) == float("inf") for key in _LIMITS)
+    return (is_comparable and mirror.first_sequence < origin.first_sequence) or (
+        mirror.messages - max(0, ahead) > origin.messages and (is_comparable or not _is_sized(origin.config))
+    )
+
+
+def _is_sized(config: StreamConfig) -> bool:
+    """Tell whether one large message can replace several small ones."""
+    return _limit(config, "max_bytes") < float("inf")
+
+
+def _max_age(config: StreamConfig) -> float:
+    return _limit(config, "max_age") / _NANOSECONDS
+
+
+def _limit(config: StreamConfig, key: str) -> float:
+    """Return a limit; infinite where there is none."""
+    text = _setting(config, key)
+    return (float(text) if text.isdecimal() else 0.0) or float("inf")
+
+
+def _setting(config: StreamConfig, key: str) -> str:
+    return next((value.strip('"') for path, value in config.settings if path == key), "")
