@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Mapping,
+    Reason,
     Remedy,
     Risk,
     Same,
@@ -64,9 +65,18 @@ def system_bucket_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats kv ls` in the Symphony account lists all seven.
     """
     values, gaps = known(cluster, lambda node: node.streams)
+    # an encrypted store hides the configurations of its streams, but not their names
+    gaps = tuple(each for each in gaps if each.missing.reason is not Reason.ENCRYPTED)
     yield from gaps
     account = cluster.symphony_account
     owned = {stream.name for stream in cluster.streams if stream.config.mirror is None and stream.account == account}
+    for node in cluster.nodes:
+        if isinstance(node.stream_directories, Seen) and not isinstance(node.jetstream, Seen):
+            owned.update(
+                each.name
+                for each in node.stream_directories.value
+                if each.encrypted and account in {each.account, None}
+            )
     missing = [bucket for bucket in SYSTEM_BUCKETS if bucket not in owned]
     # what a node that was not looked at may hold alone, as one of R=1, cannot be called missing
     if not missing or not values or gaps:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from symphony_doctor.assemble.missing_reasons import better_reason
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.cluster import HeldStream, Node
-from symphony_doctor.model.evidence import Evidence, Missing, Seen
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import MetaStore, StreamDirectory, StreamListing
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
@@ -36,6 +36,12 @@ class NodeData:
             )
         return self._streams[id(directories)]
 
+    def unreadable(self, directories: Seen[tuple[StreamDirectory, ...]]) -> Missing | None:
+        """Return why a store has more streams than ``streams`` returns, if it is encrypted."""
+        is_short = len(self.streams(directories.value)) < len(directories.value)
+        is_encrypted = is_short and any(each.encrypted for each in directories.value)
+        return Missing.of(Reason.ENCRYPTED, directories.where) if is_encrypted else None
+
     def accounts(self, files: tuple[AccountFile, ...]) -> frozenset[str]:
         """Return the public keys of the accounts."""
         if id(files) not in self._accounts:
@@ -60,7 +66,7 @@ def streams_of(
         )
     directories = node.stream_directories
     stored: Evidence[tuple[HeldStream, ...]] = (
-        Seen(held.streams(directories.value), directories.where, directories.lacking)
+        Seen(held.streams(directories.value), directories.where, directories.lacking or held.unreadable(directories))
         if isinstance(directories, Seen)
         else better_reason(node.jetstream, directories)
     )

@@ -146,6 +146,13 @@ class MetaStore(Struct, frozen=True):
     peers: tuple[str, ...]
     index: int
     assignments: tuple[Assignment, ...] | None
+    is_encrypted: bool = False
+    """the log has entries that only its server can read: ``index`` is that of the last snapshot"""
+
+    @property
+    def is_new(self) -> bool:
+        """Tell whether the node is known never to have followed a leader."""
+        return not self.index and not self.is_encrypted
 
 
 class Position(Struct, frozen=True):

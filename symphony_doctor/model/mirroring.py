@@ -10,6 +10,7 @@ from functools import cached_property
 from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 
@@ -20,6 +21,9 @@ _LONGEST_STOP: Final = 3600.0
 
 _SAMPLING: Final = 60.0
 """Seconds by which the responses of two servers can be apart."""
+
+_CLOCKS: Final = 1.0
+"""Seconds by which the clocks of two servers can differ."""
 
 _LIMITS: Final = ("max_msgs", "max_bytes", "max_age", "max_msgs_per_subject")
 
@@ -60,7 +64,16 @@ class Origins:
         if is_system_view(mirror.config.mirror or "", mirror.config.storage):
             return Refill.WHOLE
         found = {_refill(mirror, origin, self._cluster.observed_at) for origin in self.of(mirror)}
-        return found.pop() if len(found) == 1 else Refill.UNKNOWN
+        if found or mirror.state is None:
+            return found.pop() if len(found) == 1 else Refill.UNKNOWN
+        if not mirror.state.messages:
+            return Refill.WHOLE
+        is_deleted = self._knows_all_streams and not _setting(mirror.config, "mirror.external.api")
+        return Refill.PARTIAL if is_deleted else Refill.UNKNOWN
+
+    @cached_property
+    def _knows_all_streams(self) -> bool:
+        return all(isinstance(each.jetstream, Seen) and each.jetstream.lacking is None for each in self._cluster.nodes)
 
     @cached_property
     def _by_name(self) -> dict[str, tuple[list[Stream], list[Stream]]]:
@@ -97,6 +110,10 @@ def _has_more(mirror: StreamState, origin: StreamState, now: float) -> bool:
     expires = mirror.first_at + _max_age(mirror.config) < now + _SAMPLING
     if not mirror.messages or expires:
         return False
+    # an origin that was restored from a backup is younger than its own messages, too
+    born = min(origin.created_at, origin.first_at or origin.created_at)
+    if 0 < mirror.first_at < born - _CLOCKS:
+        return True  # the origin was deleted and created again
     ahead = mirror.last_sequence - origin.last_sequence
     # an origin with limits has already replaced messages that a mirror which is behind still has
     is_comparable = ahead >= 0 or all(_limit(origin.config, key) == float("inf") for key in _LIMITS)

@@ -81,6 +81,7 @@ class Holdings:
         self._prediction = prediction or Prediction(cluster)
         self.origins = Origins(cluster)
         self.sync = ReplicaSync(cluster)
+        self._by_stop: dict[frozenset[str], tuple[OnlyCopy | PossibleLoss, ...]] = {}
 
     def lost_with(self, operation: Operation, names: Iterable[str]) -> tuple[OnlyCopy | PossibleLoss, ...]:
         """Return the same as the function ``lost_with``."""
@@ -91,8 +92,20 @@ class Holdings:
             # the memory of a node that is down is gone already
             running = [node for node in self._cluster.nodes if node.name in every and not node.is_down]
             found = [*self._with_memory(running)] if running and operation is not Operation.START else []
-        known = sorted({each for each in found if isinstance(each, OnlyCopy)})
-        return (*known, *dict.fromkeys(each for each in found if isinstance(each, PossibleLoss)))
+        return _in_order(found)
+
+    def lost_in_turn(self, steps: Iterable[tuple[Operation, str]]) -> tuple[OnlyCopy | PossibleLoss, ...]:
+        """Return what is lost from memory when nodes are stopped, started and restarted in this order."""
+        stopped: frozenset[str] = frozenset()
+        together: dict[frozenset[str], None] = {}
+        for operation, name in steps:
+            if operation in {Operation.STOP, Operation.RESTART}:
+                together[stopped | {name}] = None
+            if operation is not Operation.REMOVE:
+                stopped = stopped | {name} if operation is Operation.STOP else stopped - {name}
+        for names in together.keys() - self._by_stop.keys():
+            self._by_stop[names] = self.lost_with(Operation.STOP, sorted(names))
+        return _in_order(each for names in together for each in self._by_stop[names])
 
     def _with_memory(self, nodes: list[Node]) -> Iterator[OnlyCopy | PossibleLoss]:
         gone = frozenset(peer_id(node.peer_name) for node in nodes)
@@ -238,6 +251,12 @@ def unknown_origin(mirror: Stream, node: str) -> PossibleLoss:
     """Return the risk of a mirror whose origin could not be compared with it."""
     what = f"whether the origin of mirror {mirror.name} still has all its messages"
     return PossibleLoss(node, Missing.of(Reason.UNKNOWN, detail=what))
+
+
+def _in_order(found: Iterable[OnlyCopy | PossibleLoss]) -> tuple[OnlyCopy | PossibleLoss, ...]:
+    every = dict.fromkeys(found)
+    known = sorted(each for each in every if isinstance(each, OnlyCopy))
+    return (*known, *(each for each in every if isinstance(each, PossibleLoss)))
 
 
 def _assigned(stream: Assignment) -> Iterator[OnlyCopy]:

@@ -297,7 +297,7 @@ class Prediction:
             node.name
             for node in self._cluster.nodes
             if isinstance(meta := _meta(node), Seen)
-            and meta.value.index
+            and not meta.value.is_new
             and (meta.value.assignments or held_streams(node))
         )
 
@@ -700,7 +700,7 @@ class Prediction:
             return
         before: set[StreamKey] = set()
         if isinstance(meta, Seen):
-            if meta.value.assignments is None and not meta.value.index:
+            if meta.value.assignments is None and meta.value.is_new:
                 pass
             elif meta.value.assignments is None and not self.is_complete:
                 return
@@ -774,7 +774,7 @@ class Prediction:
         if not will_be_clustered(node, self._cluster):
             return False
         meta = _meta(node)
-        is_new = meta.is_absence if isinstance(meta, Missing) else not meta.value.index
+        is_new = meta.is_absence if isinstance(meta, Missing) else meta.value.is_new
         return is_new and not held_streams(node)
 
     def _unknown_majority(self, starting: Iterable[str]) -> Iterator[tuple[str, Missing]]:

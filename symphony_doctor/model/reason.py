@@ -161,6 +161,7 @@ class Reason(StrEnum):
     """The detail is the size and the limit."""
     NOT_READ = "not read", State.NOT_ASKED, "{where} {detail}"
     """The doctor does not read it, or cannot reach it from this machine. The detail is the cause."""
+    ENCRYPTED = "encrypted", State.NOT_ASKED, "the store is encrypted; only the server can read it"
     CHANGING = "changed while it was read", State.CONTRADICTORY, "{where} changed while it was read"
     INCOMPLETE_CONFIG = "incomplete configuration", State.UNREACHABLE, "nats.config: {detail}"
     """The detail is which included files and variables of nats.config are unknown."""

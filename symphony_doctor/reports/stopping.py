@@ -92,7 +92,7 @@ def _stream_words(stopped: StoppedStream) -> str:
     notes = [plural(stream.config.num_replicas, "replica")]
     notes += (f"{shorten(each.server)} is behind by {plural(each.messages, 'message')}" for each in stopped.behind)
     if stream.config.mirror is not None:
-        notes.append("its origin drops messages that this mirror keeps")
+        notes.append("a mirror that keeps more than its origin")
     return (
         f"{shorten(stream.name, 40)} of account {shorten(stream.account_name or stream.account)} ({'; '.join(notes)})"
     )

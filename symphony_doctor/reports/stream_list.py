@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Consumer, Stream
 from symphony_doctor.model.overview import FAULTY, Copy, CopyState, Placement
 from symphony_doctor.model.policy import replicas_wanted
@@ -187,4 +187,6 @@ def unknown_stream_lines(cluster: Cluster, *, asked: bool = False) -> Iterator[s
         found = node.streams
         if isinstance(found, Missing) and not (asked and found.state is State.NOT_ASKED):
             yield f"{node.name}: {found.why}"
+        elif isinstance(found, Seen) and found.lacking is not None and found.lacking.reason is Reason.ENCRYPTED:
+            yield f"{node.name}: {found.lacking.why}"
     yield from cluster.unseen

@@ -20,6 +20,7 @@ from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.engine.addressing import Access, with_access, with_files, with_own_credentials, with_services
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.shared_restart import share_restart
+from symphony_doctor.engine.stop_warnings import with_stop_warnings
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
@@ -127,7 +128,7 @@ def printed(report: Report, cluster: Cluster, here: str = "") -> Report:
 
     ``here`` is the directory that relative paths of nodes start at. In a bundle they stay relative.
     """
-    return with_files(share_restart(report), cluster, here)
+    return with_stop_warnings(with_files(share_restart(report), cluster, here), cluster)
 
 
 def judge(request: Request, rules: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:

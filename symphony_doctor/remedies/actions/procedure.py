@@ -22,6 +22,8 @@ from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairFailed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange, without_sudo
 from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.only_copies import Holdings, OnlyCopy
+from symphony_doctor.model.refusal import danger_words
 from symphony_doctor.remedies.actions.config import edited
 
 PROCEDURE: Final = "nodes.procedure"
@@ -161,19 +163,11 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     unknown = [name for name in nodes if cluster.node(name) is None]
     if unknown:
         return Refusal(f"{unknown[0]} is not a node of the cluster")
-    stopped = {each.node for each in every if each.kind is Kind.SERVICE and each.arguments != ("start",)}
     running = [node.name for node in cluster.nodes if node.is_up]
-    memory = [
-        stream.name
-        for stream in cluster.streams
-        if not stream.config.is_file and stream.config.mirror is None and stream.state and stream.state.messages
-    ]
-    if memory and stopped.issuperset(running):
-        return Refusal(
-            f"all nodes must stop, and {len(memory)} streams in memory would lose their messages, such as {memory[0]}. "
-            "Decide whether they are needed"
-        )
-    risk = Risk(parameters["risk"])
+    services = ((Operation(each.arguments[0]), each.node) for each in every if each.kind is Kind.SERVICE)
+    lost = Holdings(cluster).lost_in_turn(services)
+    risk = Risk.DESTRUCTIVE if any(isinstance(each, OnlyCopy) for each in lost) else Risk(parameters["risk"])
+    costs = (f"loses {each.words}" if isinstance(each, OnlyCopy) else danger_words(each) for each in lost)
     return (
         Step(
             action=PROCEDURE,
@@ -184,7 +178,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
             ),
             title=parameters["title"],
             where=", ".join(nodes) or "the cluster",
-            changes=tuple(_described(every)),
+            changes=(*_described(every), *costs),
             risk=risk,
             confirm=nodes[0] if risk is Risk.DESTRUCTIVE else "",
         ),

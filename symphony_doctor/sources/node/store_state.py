@@ -367,7 +367,7 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
     if lost is not None:
         return lost
     position, _ = _newest_snapshot(snapshots)
-    last = 0
+    last, is_encrypted = 0, False
     for name in reversed(block_names(blocks.value) if isinstance(blocks, Seen) else ()):
         block = files.read_file(f"{folder}/msgs/{name}", _LARGEST_BLOCK)
         if isinstance(block, Missing):
@@ -377,11 +377,12 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
         if found is not None:
             last = found.sequence
             break
+        is_encrypted |= not raft_state.is_readable(block.value)
     try:
         size, ids = raft_state.parse_peers(peers.value)
     except RaftStateError as error:
         return Missing.of(Reason.UNREADABLE, folder, str(error))
-    return Seen(MetaStore(system, size, ids, max(position, last), None), folder)
+    return Seen(MetaStore(system, size, ids, max(position, last), None, is_encrypted and not last), folder)
 
 
 def _read_assignments(read_config: ReadConfig | None, node: NodeFiles, files: FileSystem) -> Store:
