@@ -43,6 +43,7 @@ DL003  last-copy                critical  The only complete copy of a stream is 
 DL004  store-change-pending     critical  nats.config contains another store_dir than the running server uses: the server will start empty
 DL005  mixed-restore            critical  The stores are from different times: the newest data would be rolled back
 DL006  streams-deleted          error     A server deleted streams or consumers that a new meta group did not know
+DL007  runs-alone               critical  A node of a cluster runs without its cluster: it does not serve its replicated streams
 EX001  cluster-info-disagrees   warning   cirata.services.cluster.info returns the wrong number of replicas to extensions
 ID001  operator-mismatch        critical  The nodes have different operators: split brain
 ID002  system-account-mismatch  critical  The nodes have different system accounts: JetStream cannot form one meta group
@@ -66,7 +67,7 @@ JS012  leader-moves             info      The leader of a stream or of the meta 
 JS013  store-not-used           critical  Streams are in a directory that no server uses
 JS014  store-shared             critical  Two servers use one store directory: they overwrite each other's data
 JS015  store-temporary          warning   JetStream stores its data in a temporary directory: it is lost at the next reboot
-JS016  replica-diverged         error     A replica of a stream has different messages than its leader, and does not synchronise
+JS016  replica-diverged         error     The replicas of a stream have different messages, and do not synchronise
 JS017  store-failure            error     A running server cannot read or write its store, or is too old for one of its streams
 JS018  members-missing          error     A running node is not a peer of the meta group, or a stream has fewer members than replicas
 JS019  meta-leader-unstable     warning   The meta group elects a new leader repeatedly
@@ -120,4 +121,4 @@ SV014  changes-not-applied      error     A server no longer applies changes to 
 UI001  ui-unhealthy             error     The UI port of an instance does not respond, or reports that the instance is degraded or not ready
 UI002  ui-origin-refused        warning   The nodes refuse browsers, because the address of the user interface is not allowed for WebSockets
 
-111 checks. Show one with: symphony-doctor checks explain CODE"""
+112 checks. Show one with: symphony-doctor checks explain CODE"""

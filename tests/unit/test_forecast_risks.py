@@ -30,7 +30,8 @@ def test_the_product_reads_risks_and_never_losses() -> None:
     found = [
         f"{path.relative_to(ROOT)}:{line}"
         for path, source in sources.items()
-        if ".losses" in source or "Forecast(" in source
+        # a module gets a forecast from that method, or names the type of its parameter
+        if ".forecast(" in source or "Forecast" in source
         for line in lines_that_read_losses(source)
     ]
     assert sources
