@@ -24,6 +24,7 @@ from symphony_doctor.remedies.journal import Journal
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.step_io import connect
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
+from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
@@ -95,7 +96,8 @@ def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]
     layout.write_private(common.jwt_file(lab, "node3", alice.key), newest)
 
     async def run() -> None:
-        request = Request(directories=tuple(NodeDirectory(node.directory) for node in lab.nodes))
+        nodes = tuple(NodeDirectory(node.directory) for node in lab.nodes)
+        request = Request(nodes, (), creds_file(lab.system_credentials))
         cluster = await observe(request, new_secrets())
         reach, journal = reach_of(request, RepairOptions(), cluster), Journal(lab.root / "journal", lambda _: ())
         journal.prepare()
