@@ -104,9 +104,9 @@ def _codes(lab: Lab) -> set[str]:
     return {each["code"] for each in roots(diagnose(lab))}
 
 
-def fix(lab: Lab) -> str:
+def fix(lab: Lab, *options: str) -> str:
     """Run the doctor on all nodes with everything that an operator can give it, and return what it writes."""
-    return _call(lab, *_fix_command())[1]
+    return _call(lab, *_fix_command(), *options)[1]
 
 
 def _fix_command() -> tuple[str, ...]:

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Command, Missing, Operation, Prediction, Reason, Seen, State, StreamKey
+from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import write_node
 from symphony_doctor.model.cluster import Node
@@ -29,9 +30,21 @@ from symphony_doctor.model.jetstream import (
 from symphony_doctor.model.log import NEW_META_GROUP, LogEvent, LogKind
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Health, Running
-from symphony_doctor.testing import NOW, SYMPHONY, SYSTEM, USER, changed, healthy, judge, judge_all, log, rebuilt
+from symphony_doctor.testing import (
+    NOW,
+    SYMPHONY,
+    SYSTEM,
+    USER,
+    changed,
+    healthy,
+    installed_checks,
+    judge,
+    judge_all,
+    log,
+    rebuilt,
+)
 
-from .judging import only, silent, with_streams
+from .judging import only, silent, with_log, with_streams
 from .meta_groups import assignment, entry, record, write_meta_group, write_stream
 from .trees import Tree
 
@@ -664,9 +677,146 @@ def test_dl005_near_miss_stopped_under_load(tree: Tree) -> None:
     assert judge("DL005", at_positions(tree, 520, 500, 500, hours=(0.001, 0, 0))).findings == ()
 
 
+def with_raft_logs(tree: Tree, *ends: float | None) -> Cluster:
+    """Give ORDERS on each node a Raft log whose last entry is of that time; ``None`` for an empty log."""
+    for name, end in zip(NODES, ends, strict=True):
+        folder = store(tree, name) / tree.identity.system.key / "_js_" / "S-ORDERS" / "msgs"
+        folder.mkdir(parents=True)
+        (folder / "1.blk").write_bytes(b"" if end is None else record(7, entry(), at=end))
+    return tree.cluster()
+
+
+@pytest.mark.parametrize("end", [None, NOW])
+def test_dl005_fault_copies_that_are_seconds_apart(end: float | None, tree: Tree) -> None:
+    """The Raft logs of the majority do not have the newest message either."""
+    at_positions(tree, 500, 500, 520, hours=(0, 0, 0.001))
+    assert only("DL005", with_raft_logs(tree, end, end, None)).nodes == ("node3",)
+
+
+def test_dl005_near_miss_the_newest_messages_are_in_the_raft_log(tree: Tree) -> None:
+    """A replica that stopped under load applies them at its start."""
+    at_positions(tree, 500, 500, 520, hours=(0, 0, 0.001))
+    assert judge("DL005", with_raft_logs(tree, None, NOW + 3.6, None)).findings == ()
+
+
+def know_later_stream(tree: Tree, name: str, index: int) -> None:
+    shutil.rmtree(store(tree, name) / tree.identity.system.key)
+    streams = [assignment(USER, "ORDERS", *NODES), assignment(USER, "LATEST", "node3")]
+    write_meta_group(store(tree, name), tree.identity.system.key, NODES, streams, index=index)
+
+
+def test_dl005_fault_a_stream_was_created_between_the_copies(tree: Tree) -> None:
+    """The state of the meta group on the two older disks does not know it."""
+    know_later_stream(tree, "node3", 60)
+    write_stream(store(tree, "node3"), USER, "LATEST", last=200, replicas=1)
+    finding = only("DL005", tree.cluster())
+    assert finding.nodes == ("node3",)
+    assert "LATEST" in finding.detail
+
+
+def test_dl005_near_miss_a_majority_knows_the_later_stream(tree: Tree) -> None:
+    """The node that stopped last has some more entries in its log."""
+    know_later_stream(tree, "node3", 60)
+    know_later_stream(tree, "node2", 58)
+    write_stream(store(tree, "node3"), USER, "LATEST", last=200, replicas=1)
+    assert judge("DL005", tree.cluster()).findings == ()
+
+
+def test_dl005_fault_another_store_has_the_newest_copy_of_one_stream(tree: Tree) -> None:
+    """No store is replaced then."""
+    at_positions(tree, 500, 100, 200, hours=(9, 1, 2))
+    for name, last in zip(NODES, (10, 20, 20), strict=True):
+        write_stream(store(tree, name), USER, "SHARED", last=last)
+    (remedy,) = only("DL005", tree.cluster()).remedies
+    assert remedy.title.startswith("Start the nodes in this order")
+
+
 def test_dl005_absent_in_a_running_cluster() -> None:
     """Servers that run have started already."""
     assert silent("DL005", healthy())
+
+
+# a node that runs alone
+
+
+def alone(*, replicas: int) -> Cluster:
+    """Return a single server that serves no stream, and whose disk has streams with so many replicas."""
+    cluster = healthy(1)
+    (node,) = cluster.nodes
+    config = replace(node.nats_config.get(), cluster=None)
+    on_disk = StreamDirectory(USER, "ORDERS", StreamConfig("ORDERS", "file", replicas, None, (), ()), None)
+    return changed(
+        cluster,
+        node.name,
+        nats_config=Seen(config, "nats.config"),
+        jetstream=Seen(replace(node.jetstream.get(), meta=None, streams=()), "JSZ"),
+        stream_directories=Seen((on_disk,), "storage"),
+    )
+
+
+def test_dl007_fault_the_cluster_block_was_taken_out() -> None:
+    """The replicated streams are on the disk, and the server does not load them."""
+    finding = only("DL007", alone(replicas=3))
+    assert finding.title == "node1 runs without its cluster, and does not serve 1 replicated stream"
+    assert not any("systemctl" in line for remedy in finding.remedies for line in remedy.lines)
+
+
+def test_dl007_near_miss_a_cluster_was_reduced_to_one_node() -> None:
+    """All streams were scaled to 1 replica before."""
+    assert silent("DL007", alone(replicas=1))
+
+
+def test_dl007_absent_in_a_healthy_cluster() -> None:
+    """Every server is a member of the meta group."""
+    assert silent("DL007", healthy())
+
+
+def started(*streams: str, meta: str = "") -> list[tuple[float, str]]:
+    """Return the lines of one start with these streams on the disk."""
+    lines = [
+        "[INF] Starting nats-server",
+        '[INF]   Store Directory: "/node2/storage/jetstream"',
+        *(f"[INF]   Starting restore for stream '{USER} > {name}'" for name in streams),
+        *([f"[INF] JetStream cluster {meta}"] if meta else []),
+        "[INF] Server is ready",
+    ]
+    return [(100, line) for line in lines]
+
+
+def test_dl006_fault_a_stream_of_the_time_alone_is_deleted_without_a_line() -> None:
+    """The log shows that the server had it when it returned, and not when it left."""
+    lines = [*started("OLD"), *started("OLD", "NEW"), *started("OLD", "NEW", "KV_jobs", meta="recovering state")]
+    assert only("DL006", with_log(healthy(), *lines)).detail.startswith("NEW is lost there.")
+
+
+@pytest.mark.parametrize("first", ["", "recovering state"])
+def test_dl006_near_miss_a_stream_was_deleted_on_purpose(first: str) -> None:
+    """The node had it before it ran alone, or never ran alone."""
+    lines = [*started(*(() if first else ("OLD",)), meta=first), *started("OLD", meta="recovering state")]
+    assert silent("DL006", with_log(healthy(), *lines))
+
+
+# data on several identities
+
+
+def test_dl001_fault_data_on_several_identities(tree: Tree) -> None:
+    """The node with the most messages is proposed, and a person decides."""
+    wizard_on_two(tree)
+    for name, account, last in (("node1", USER, 100), ("node2", SYMPHONY, 300)):
+        shutil.rmtree(store(tree, name))
+        write_stream(store(tree, name), account, "ORDERS", last=last, replicas=1)
+        tree.write(name, f"accounts/{account}.jwt", tree.user.jwt)
+    shutil.rmtree(store(tree, "node3"))
+    report = diagnose(installed_checks(), tree.cluster())
+    (finding,) = (each.finding for each in report.findings if each.code == "DL001")
+    assert finding.decision == (
+        "Decide whose data stays in the cluster: node2 has 1 stream, and users wrote at least 300 messages; "
+        "node1 has 1 stream, and users wrote at least 100 messages"
+    )
+    (remedy,) = finding.remedies
+    assert "ORDERS has messages up to 100 on node1" in remedy.title
+    assert (remedy.action, remedy.refused_action) == (None, "cluster.join")
+    assert remedy.lines[-1].split()[:3] == ["symphony-doctor", "join", str(tree.directory("node2"))]
 
 
 # what a server writes to disk

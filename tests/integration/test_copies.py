@@ -1,0 +1,171 @@
+"""Copies that differ, nodes that ran alone and data on several identities: what the report says keeps the data."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import time
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import pytest
+
+from symphony_doctor.lab import buckets, control, layout
+from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.lab.faults import common
+from tests.healing.trial import fix
+from tests.remedies import contents, faults
+from tests.remedies.editing import Editor
+from tests.remedies.following import follow, roots, wait_healthy
+from tests.remedies.hosts import hosts
+from tests.remedies.trial import diagnose
+
+from .conftest import Doctor
+
+pytestmark = pytest.mark.cluster
+
+NODES = ("node1", "node2", "node3")
+MESSAGES = 80
+SAMPLES = ("--samples", "2", "--interval", "1s")
+
+
+async def fill(lab: Lab, stream: str) -> None:
+    """Create a stream with several message blocks: the server makes them small if max_bytes is."""
+    async with lab.client("alice") as client:
+        await buckets.create_streams(client, [contents.configuration(stream, 3) | {"max_bytes": 120_000}])
+        for number in range(MESSAGES):
+            await buckets.put(client, f"{stream}.{number}", os.urandom(1200))
+
+
+async def damage(lab: Lab, node: str, streams: Iterable[str]) -> None:
+    """Cut a block in the middle of some streams in half."""
+    await lab.stop_node(node)
+    for stream in streams:
+        (block,) = (lab.node(node).directory / layout.STORAGE).glob(f"jetstream/*/streams/{stream}/msgs/2.blk")
+        os.truncate(block, block.stat().st_size // 2)
+    await lab.start_node(node)
+    await lab.wait_healthy()
+
+
+async def counts(lab: Lab, stream: str) -> dict[str, int]:
+    """Return the number of messages on each server."""
+    async with lab.system_client() as system:
+        seen = await control.streams(system, expect=len(NODES))
+    return {
+        server: held[stream]["state"]["messages"]
+        for server, accounts in seen.items()
+        for held in accounts.values()
+        if stream in held
+    }
+
+
+def eventually(look: Callable[[], Any], what: str, seconds: float = 90) -> Any:
+    deadline = time.monotonic() + seconds
+    while not (found := look()):
+        assert time.monotonic() < deadline, what
+        time.sleep(0.5)
+    return found
+
+
+def with_code(report: dict[str, Any], code: str) -> list[dict[str, Any]]:
+    return [each for each in roots(report) if each["code"] == code]
+
+
+def is_whole(lab: Lab, stream: str) -> bool:
+    return asyncio.run(counts(lab, stream)) == dict.fromkeys(NODES, MESSAGES)
+
+
+def test_js016_fault_two_short_copies_and_one_of_them_leads(start: Callable[..., Lab]) -> None:
+    """A repair keeps the only whole copy, and makes the others anew from it."""
+    lab = start()
+    asyncio.run(fill(lab, "FILES"))
+    wait_healthy(lab)
+    for node in NODES[1:]:
+        asyncio.run(damage(lab, node, ["FILES"]))
+    wait_healthy(lab)
+    asyncio.run(faults.leads(lab, "node2"))
+    before = asyncio.run(counts(lab, "FILES"))
+    assert before["node1"] == MESSAGES > max(before["node2"], before["node3"])
+    found = eventually(lambda: with_code(diagnose(lab, *SAMPLES), "JS016"), "no finding")
+    assert [each["nodes"] for each in found] == [["node2"], ["node3"]]
+
+    for _ in range(3):
+        output = fix(lab, *SAMPLES)
+        assert "node1: mv " not in output
+        assert asyncio.run(counts(lab, "FILES"))["node1"] == MESSAGES, output
+        if is_whole(lab, "FILES"):
+            break
+    eventually(lambda: is_whole(lab, "FILES"), output, 30)
+
+
+@pytest.mark.thorough
+def test_each_node_has_the_only_whole_copy_of_another_stream(start: Callable[..., Lab]) -> None:
+    """No node may lose its Raft logs: the printed steps move the leaders, and scale each stream by itself."""
+    lab = start()
+    streams = dict(zip(("FIRST", "SECOND", "THIRD"), NODES, strict=True))
+    for stream in streams:
+        asyncio.run(fill(lab, stream))
+    wait_healthy(lab)
+    for node in NODES:
+        asyncio.run(damage(lab, node, [stream for stream, whole in streams.items() if whole != node]))
+    wait_healthy(lab)
+    asyncio.run(faults.leads(lab, "node1"))
+    followed: set[str] = set()
+    with hosts(lab) as there:
+        editor = Editor(lab)
+        for _ in range(8):
+            found = with_code(diagnose(lab, *SAMPLES), "JS016")
+            if not found:
+                break
+            done = follow(there, found[0], found[0]["remedies"][0], editor)
+            assert not done.problem
+            followed.add(done.remedy.split()[0])
+            wait_healthy(lab)
+        assert {"Make", "Scale"} <= followed
+        eventually(lambda: all(is_whole(lab, stream) for stream in streams), "a copy is still short", 30)
+
+
+def test_dl007_fault_a_node_runs_alone(start: Callable[..., Lab]) -> None:
+    """It is named while it runs alone, and the stream that was made there before it returns."""
+    lab = start()
+    run_alone(lab)
+
+
+@pytest.mark.thorough
+def test_dl006_fault_a_node_that_ran_alone_has_returned(start: Callable[..., Lab]) -> None:
+    """The stream that was made there is named afterwards, also without the server's line about it."""
+    lab = start()
+    run_alone(lab)
+    asyncio.run(lab.stop_node("node1"))
+    asyncio.run(common.start_all(lab, NODES))
+    directory = lab.node("node1").directory
+    eventually(lambda: not list(directory.glob("storage/jetstream/*/streams/MEANWHILE")), "the stream is kept")
+    for log in directory.glob("*.log"):
+        log.write_text(re.sub(r".*Detected orphaned.*\n", "", log.read_text()))
+    (found,) = with_code(diagnose(lab), "DL006")
+    assert found["detail"].startswith("MEANWHILE is lost there.")
+
+
+def run_alone(lab: Lab) -> None:
+    """Let node1 run alone and get a stream, and follow DL007 up to the restart."""
+    asyncio.run(common.stop_all(lab, NODES))
+    config = lab.node("node1").directory / layout.NATS_CONFIG
+    clustered = config.read_text()
+    layout.write_private(config, re.sub(r"(?ms)^cluster \{.*?^\}\n", "", clustered))
+    asyncio.run(lab.start_node("node1"))
+
+    async def create() -> None:
+        async with lab.client("alice", "node1") as client:
+            await buckets.create_streams(client, [contents.configuration("MEANWHILE", 1)])
+            await contents.publish(client, "MEANWHILE", 10)
+
+    asyncio.run(create())
+    _, report = Doctor(lab).run_with("--node", str(config.parent), "--creds", str(lab.system_credentials))
+    (found,) = with_code(report, "DL007")
+    assert found["remedies"][0]["title"].startswith("Restore the cluster block in nats.config on node1")
+    assert not with_code(report, "JS005")
+
+    layout.write_private(config, clustered)
+    (found,) = with_code(diagnose(lab), "DL001")
+    assert "MEANWHILE" in found["detail"]

@@ -1,0 +1,194 @@
+"""Copies of a stream vote, and no remedy gives up one that has messages of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.api import Cluster, Command, Copies, Discard, Operation, Prediction, Remedy, Risk, Seen
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.engine.explain import explain
+from symphony_doctor.engine.safeguard import safeguard
+from symphony_doctor.model.cluster import ONE_SAMPLE
+from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
+
+from .judging import found, only, silent, with_streams
+
+NODES = ("node1", "node2", "node3")
+FIRST, SECOND = "KV_symphony_business_units", "KV_symphony_enforcement"
+"""Their leaders are node1 and node2."""
+
+Numbers = tuple[int, int, int]
+"""Messages, first and last sequence."""
+
+WHOLE, SHORT = (220, 1, 220), (187, 1, 220)
+
+
+def with_numbers(streams: Mapping[str, tuple[Numbers, ...]], *, ago: float = 300, **settings: str) -> Cluster:
+    """Return one sample of a cluster whose three servers report these numbers."""
+
+    def change(node: str, state: StreamState) -> StreamState:
+        if state.account != SYMPHONY or state.config.name not in streams:
+            return state
+        messages, first, last = streams[state.config.name][NODES.index(node)]
+        config = replace(state.config, settings=tuple(sorted(settings.items())))
+        return replace(
+            state, config=config, messages=messages, first_sequence=first, last_sequence=last, last_at=NOW - ago
+        )
+
+    return replace(with_streams(healthy(), change), earlier=ONE_SAMPLE)
+
+
+def written(before: tuple[Numbers, ...], now: tuple[Numbers, ...], **settings: str) -> Cluster:
+    """Return two samples of a stream that clients write to."""
+    earlier = replace(with_numbers({FIRST: before}, ago=5, **settings), observed_at=NOW - 5)
+    return replace(with_numbers({FIRST: now}, ago=0.1, **settings), earlier=Seen(earlier, "an earlier sample"))
+
+
+def shown(cluster: Cluster) -> dict[str, Remedy]:
+    """Return the first remedy of each JS016 as the report has it, by node."""
+    report = diagnose(installed_checks(), cluster)
+    return {each.finding.nodes[0]: each.finding.remedies[0] for each in report.findings if each.code == "JS016"}
+
+
+def guarded(cluster: Cluster, discards: Discard, action: str | None = None) -> Remedy:
+    """Return what a report makes of any check's remedy that gives up these copies."""
+    (finding,) = explain([judge("JS016", with_numbers({FIRST: (WHOLE, WHOLE, SHORT)}))])
+    remedy = Remedy("Do it", (Command(("sudo", "mv", "a", "b"), "node2", discards=discards),), Risk.SAFE, action)
+    return safeguard([finding.with_remedies([remedy])], cluster, ())[0].finding.remedies[0]
+
+
+@pytest.mark.parametrize("damaged", NODES)
+def test_js016_fault_a_copy_has_a_gap_whichever_node_leads(damaged: str) -> None:
+    """The leader has one vote."""
+    cluster = with_numbers({FIRST: tuple(SHORT if name == damaged else WHOLE for name in NODES)})
+    finding = only("JS016", cluster)
+    assert finding.title == f"Stream {FIRST} lacks messages on {damaged}"
+    assert {each.actual for each in finding.evidence} == {"187 messages up to 220 (33 deleted)"}
+    remedy = shown(cluster)[damaged]
+    assert remedy.risk is Risk.DISRUPTIVE
+    assert {each.node for each in remedy.commands if isinstance(each, Command)} == {damaged, None}
+
+
+def test_js016_fault_two_short_copies_do_not_outvote_the_whole_one() -> None:
+    """The whole copy must lead before another one is made anew."""
+    cluster = with_numbers({FIRST: (SHORT, SHORT, WHOLE)})
+    remedies = shown(cluster)
+    assert remedies.keys() == {"node1", "node2"}
+    assert {(each.action, dict(each.parameters)["leader"]) for each in remedies.values()} == {
+        ("stream.move-leader", "node3")
+    }
+    assert not Prediction(cluster).forecast(Operation.RESTART, ["node3"]).is_safe
+
+
+def test_raft_logs_stay_on_a_node_that_has_the_only_whole_copy_of_another_stream() -> None:
+    cluster = with_numbers({FIRST: (WHOLE, SHORT, SHORT), SECOND: (SHORT, WHOLE, SHORT)})
+    remedies = shown(cluster)
+    assert remedies["node2"].title.startswith(f"Scale {FIRST} to 1 replica")
+    assert remedies["node1"].title.startswith(f"Scale {SECOND} to 1 replica")
+    assert remedies["node3"].title.startswith("Move the copies on node3 aside")
+
+
+@pytest.mark.parametrize(
+    "copies",
+    [
+        pytest.param(((200, 21, 220), SHORT, SHORT), id="one lost its beginning, the others their middle"),
+        pytest.param(((210, 1, 220), SHORT, (190, 1, 220)), id="no second copy confirms the gaps of the best one"),
+    ],
+)
+def test_a_person_decides_where_each_copy_can_have_messages_of_its_own(copies: tuple[Numbers, ...]) -> None:
+    cluster = with_numbers({FIRST: copies})
+    assert all(each.decision for each in found("JS016", cluster))
+    for remedy in shown(cluster).values():
+        assert remedy.risk is Risk.DESTRUCTIVE
+        assert remedy.title.startswith("First decide whether to give up messages of ")
+        assert f"{copies[0][0]} messages up to 220" in remedy.title
+
+
+def test_js016_fault_a_gap_shows_while_clients_write() -> None:
+    """The damaged copy had removed more in the first sample than the others have in the second."""
+    cluster = written((SHORT, WHOLE, WHOLE), ((199, 1, 232), (230, 1, 230), (231, 1, 231)))
+    assert only("JS016", cluster).nodes == ("node1",)
+
+
+def test_js016_fault_a_gap_in_a_bucket_whose_keys_are_overwritten() -> None:
+    """Far more messages are replaced between the samples than the copy lacks."""
+    before, now = (((47, 1, last), (50, 1, last), (50, 1, last)) for last in (1000, 5000))
+    assert only("JS016", written(before, now, max_msgs_per_subject="1", deny_delete="true")).nodes == ("node1",)
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "settings"),
+    [
+        pytest.param(
+            ((50, 1, 903), (50, 1, 900), (50, 1, 901)),
+            ((50, 1, 1907), (50, 1, 1900), (50, 1, 1901)),
+            {"max_msgs_per_subject": "1", "deny_delete": "true"},
+            id="keys are overwritten",
+        ),
+        pytest.param(
+            ((5, 96, 100), (9, 92, 100), (9, 93, 101)),
+            ((5, 196, 200), (9, 192, 200), (9, 193, 201)),
+            {"retention": '"workqueue"'},
+            id="acknowledgements reach the leader first",
+        ),
+        pytest.param(
+            ((10, 91, 100), (90, 11, 100), (90, 12, 101)),
+            ((10, 96, 105), (90, 16, 105), (90, 17, 106)),
+            {"max_age": "60000000000"},
+            id="messages expire by a clock that is ahead",
+        ),
+        pytest.param(
+            ((99, 1, 100), (100, 1, 100), (100, 1, 100)),
+            ((59, 1, 100), (60, 1, 100), (60, 1, 100)),
+            {},
+            id="a client deletes message after message",
+        ),
+    ],
+)
+def test_js016_near_miss_messages_are_removed_while_the_servers_are_asked(
+    before: tuple[Numbers, ...], now: tuple[Numbers, ...], settings: dict[str, str]
+) -> None:
+    """The leader has always removed more than its replicas."""
+    assert silent("JS016", written(before, now, **settings))
+    assert silent("JS016", replace(written(before, now, **settings), earlier=ONE_SAMPLE))
+
+
+KEY = ((SYMPHONY, FIRST),)
+STEPS = {
+    "scaled down": Discard(KEY, replicas=1),
+    "moved aside": Discard(KEY, "node2"),
+    "replaced by another store": Discard(KEY, "node2", "node1"),
+}
+
+
+@pytest.mark.parametrize("how", STEPS)
+def test_no_remedy_replaces_a_whole_copy_by_a_short_one(how: str) -> None:
+    remedy = guarded(with_numbers({FIRST: (SHORT, WHOLE, (100, 1, 220))}), STEPS[how], "stream.set-replicas")
+    assert remedy.title.startswith("Keep the data of node2")
+    assert "220 messages up to 220 on node2" in remedy.title
+    assert "187 messages up to 220 (33 deleted) on node1" in remedy.title
+    assert (remedy.commands, remedy.action, remedy.refused_action) == ((), None, "stream.set-replicas")
+
+
+@pytest.mark.parametrize("how", STEPS)
+@pytest.mark.parametrize("other", [WHOLE, SHORT, (100, 1, 100), (0, 0, 0)])
+def test_a_copy_without_messages_of_its_own_may_be_given_up(how: str, other: Numbers) -> None:
+    remedy = guarded(with_numbers({FIRST: (WHOLE, other, WHOLE)}), STEPS[how], "stream.set-replicas")
+    assert (remedy.title, remedy.risk, remedy.action) == ("Do it", Risk.SAFE, "stream.set-replicas")
+
+
+@pytest.mark.parametrize("how", STEPS)
+def test_a_copy_that_was_not_seen_counts_as_a_risk(how: str) -> None:
+    cluster = changed(healthy(), "node2", jetstream=Missing(State.UNREACHABLE, "it did not respond"))
+    remedy = guarded(rebuilt(cluster, cluster.nodes), STEPS[how], "stream.set-replicas")
+    assert remedy.title.startswith(f"First make sure that the copies that stay have all messages of {FIRST}")
+    assert (remedy.risk, remedy.action) == (Risk.DESTRUCTIVE, None)
+
+
+def test_more_replicas_give_up_nothing() -> None:
+    assert Copies(with_numbers({FIRST: (SHORT, WHOLE, WHOLE)})).cost([Discard(KEY, replicas=5)]).is_free
