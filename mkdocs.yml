@@ -39,6 +39,7 @@ nav:
       - TLS: tls.md
   - Repair and maintain:
       - Repairs: repairs.md
+      - Room for more replicas: preflight.md
       - Stopping a node: stopping-a-node.md
       - How clusters lose data: keeping-data.md
       - Remove a node: removing-a-node.md

@@ -11,20 +11,18 @@ from symphony_doctor.api import (
     WAIT_HEALTHY,
     Cluster,
     Command,
-    Discard,
     MetaPeer,
     Operation,
     Pod,
     Remedy,
     Risk,
     SettingChange,
-    Stream,
     on_each,
     peer_id,
     quorum_of,
 )
 
-from ._wording import listing, plural
+from ._wording import listing
 
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), operation=Operation.RESTART)
 LIST_SERVERS = Command(("nats", "server", "list"))
@@ -46,8 +44,6 @@ COMPOSE = "or Docker Compose"
 _HOST = re.compile(r"\w[\w.-]*")
 DURATION = re.compile(r"\d+[smh]")
 """A text that the server takes for a number, unless it is in quotation marks."""
-
-_BUCKET = re.compile(r"[a-zA-Z0-9_-]+")
 
 
 def nats(*words: str, name: str, options: tuple[str, ...] = ()) -> Command:
@@ -207,61 +203,6 @@ def copy_key(nodes: Iterable[str], change: str, *, key: str, model: str | None) 
     if model is None:
         return edit("nats.config", nodes, change, setting=SettingChange(key))
     return configure("nats.config", nodes, change, key=key, operation="copy", value=model)
-
-
-def edit_stream(stream: str, option: str, value: int, *, bucket_option: str | None = None) -> Command:
-    """Change one number of a stream; a bucket is changed by the kv command, as `stream edit` asks a question for it.
-
-    The kv command refuses names that the server accepts: there the question must be answered.
-    """
-    bucket = stream.removeprefix("KV_")
-    if bucket != stream and _BUCKET.fullmatch(bucket):
-        return nats("kv", "edit", name=bucket, options=(bucket_option or option, str(value)))
-    return nats("stream", "edit", name=stream, options=(option, str(value), "-f"))
-
-
-def scale(account: str, stream: str, replicas: int) -> Command:
-    """Return the command that sets the replicas of a stream: with fewer of them, the servers delete copies."""
-    return replace(
-        edit_stream(stream, "--replicas", replicas), discards=Discard(((account, stream),), replicas=replicas)
-    )
-
-
-def set_replicas(stream: str, replicas: int, account: str, key: str) -> Remedy:
-    """Scale a stream.
-
-    ``account`` names the account for people, ``key`` is its public key.
-    """
-    return Remedy(
-        f"Scale to {plural(replicas, 'replica')}, with credentials of account {account}",
-        (scale(key, stream, replicas),),
-        Risk.SAFE,
-        "stream.set-replicas",
-        (("account", key), ("replicas", str(replicas)), ("stream", stream)),
-    )
-
-
-def resubmit(stream: str, replicas: int, account: str, key: str) -> Remedy:
-    """Send the unchanged configuration again: the member that lacks its replica creates it."""
-    return Remedy(
-        f"Reapply the stream configuration, with credentials of account {account}",
-        (edit_stream(stream, "--replicas", replicas),),
-        Risk.SAFE,
-        "stream.resubmit",
-        (("account", key), ("stream", stream)),
-    )
-
-
-def add_missing_replicas(stream: Stream, account: str) -> Remedy:
-    """Scale a stream to the replicas that it has, and back: servers place replicas only if the number grows."""
-    wanted = stream.config.num_replicas
-    return Remedy(
-        f"Scale to the replicas that exist, then back to {wanted}, with credentials of account {account}",
-        tuple(scale(stream.account, stream.name, each) for each in (wanted - stream.unplaced, wanted)),
-        Risk.SAFE,
-        "stream.add-missing-replicas",
-        (("account", stream.account), ("stream", stream.name)),
-    )
 
 
 READ_ALL = Command(("symphony-doctor", "run", "--ssh"))

@@ -46,10 +46,10 @@ from ._commands import (
     nats,
     open_file,
     option,
-    scale,
     with_action,
 )
 from ._former_names import former_name
+from ._scaling import config_of, scale
 from ._wording import listing, plural, short_key, verb
 
 _MOST_STREAMS = 50
@@ -498,7 +498,7 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
         for key in streams[:_MOST_STREAMS]:
             commands += step(
                 f"3. Add replicas, with credentials of account {_owner(cluster, key.account)}",
-                scale(key.account, key.name, wanted),
+                scale(key.account, key.name, wanted, config_of(cluster, key)),
                 account=key.account,
             )
         if len(streams) > _MOST_STREAMS:
@@ -787,7 +787,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
         if wanted.get(key, 1) > 1:
             commands += step(
                 f"9. Add the replicas, with credentials of account {_owner(cluster, key.account)}",
-                scale(key.account, key.name, wanted[key]),
+                scale(key.account, key.name, wanted[key], config_of(cluster, key)),
                 account=key.account,
             )
     if len(streams) > _MOST_STREAMS:
@@ -978,9 +978,11 @@ def refill(cluster: Cluster, stream: Stream) -> Remedy:
         + ("Stop its publishers first. " if is_interest else "")
         + f"Use credentials of account {_owner(cluster, stream.account)}",
         (
-            replace(scale(stream.account, stream.name, 1), account=stream.account),
+            replace(scale(stream.account, stream.name, 1, stream.config), account=stream.account),
             Command(("sleep", "10")),
-            replace(scale(stream.account, stream.name, stream.config.num_replicas), account=stream.account),
+            replace(
+                scale(stream.account, stream.name, stream.config.num_replicas, stream.config), account=stream.account
+            ),
         ),
         Risk.DISRUPTIVE,
     )

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Because, Cluster, JetStream, Same, Severity, Stream, Subject
+from symphony_doctor.api import Because, Cluster, JetStream, Same, Severity, Stream, Subject, size_words
 
-from ._wording import by_server_name, listing, size_words
+from ._wording import by_server_name, listing
 
 YOUNG = 5.0
 """Seconds in which a new stream may be on its leader and not yet on every member."""

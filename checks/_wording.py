@@ -133,14 +133,6 @@ def minute_words(seconds: float) -> str:
     return plural(max(1, round(seconds / 60)), "minute")
 
 
-def size_words(size: int) -> str:
-    """Return ``256 MB``: bytes in the unit of 1024 that leaves the shortest number."""
-    for unit, factor in (("TB", 2**40), ("GB", 2**30), ("MB", 2**20), ("KB", 2**10)):
-        if abs(size) >= factor:
-            return f"{size / factor:.4g} {unit}"
-    return plural(size, "byte")
-
-
 def size_setting(size: int) -> str:
     """Return ``256MB``, as nats.config accepts it: without a space, a whole number, and exactly this size."""
     for unit, factor in (("TB", 2**40), ("GB", 2**30), ("MB", 2**20), ("KB", 2**10)):

@@ -20,11 +20,12 @@ from symphony_doctor.api import (
     check,
     groups,
     known,
+    size_words,
 )
 
 from ._commands import copy_key, edit
 from ._streams import largest_reservations
-from ._wording import IDENTITY, differing, listing, size_setting, size_words
+from ._wording import IDENTITY, differing, listing, size_setting
 
 _LIMITS = ("max_mem", "max_file")
 _Sizes = dict[str, Seen[int | None]]

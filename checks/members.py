@@ -18,14 +18,16 @@ from symphony_doctor.api import (
     Severity,
     Stream,
     Subject,
+    Verdict,
     check,
     known,
+    preflight_scaling,
     quorum_of,
 )
 
-from ._commands import add_missing_replicas
+from ._scaling import add_missing_replicas
 from ._streams import YOUNG, subject_of
-from ._wording import DIVIDED, DOWN, ISOLATED, account_words, listing, plural, verb
+from ._wording import DIVIDED, DOWN, ISOLATED, listing, plural, verb
 
 _WAIT_FOR_PEERS = Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m"))
 
@@ -78,7 +80,8 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in outside:
         yield _outside(node, quorum.size, streams)
     if not outside:
-        yield from (_too_few(cluster, stream) for stream in streams)
+        verdicts = preflight_scaling(cluster, ((each, each.config.num_replicas) for each in streams))
+        yield from (_too_few(cluster, stream, verdict) for stream, verdict in zip(streams, verdicts, strict=True))
 
 
 def _lacks_members(cluster: Cluster, stream: Stream) -> bool:
@@ -108,14 +111,13 @@ def _outside(node: Node, size: int, streams: list[Stream]) -> Finding:
     )
 
 
-def _too_few(cluster: Cluster, stream: Stream) -> Finding:
+def _too_few(cluster: Cluster, stream: Stream, verdict: Verdict) -> Finding:
     members = (stream.state.leader, *(each.label for each in stream.state.replicas)) if stream.state is not None else ()
-    account = account_words(cluster, stream.account)
     return Finding(
         title=f"Stream {stream.name} has {len(members)} of {stream.config.num_replicas} configured replicas",
         detail="A replica was removed and not replaced. Servers do not add it later.",
         subject=subject_of(stream),
         nodes=(),
         evidence=(EvidenceEntry(members[0], "JSZ", f"{stream.config.num_replicas} replicas", listing(members)),),
-        remedies=(add_missing_replicas(stream, account),),
+        remedies=(add_missing_replicas(cluster, stream, verdict),),
     )

@@ -31,12 +31,13 @@ from symphony_doctor.api import (
 )
 
 from ._clocks import is_young
-from ._commands import nats, restart, resubmit
+from ._commands import nats, restart
 from ._procedures import refill
 from ._samples import is_catching_up, replica_before, seconds_between, states_before, trend
+from ._scaling import resubmit
 from ._starting import bring_up
 from ._streams import STORED, YOUNG, subject_of
-from ._wording import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, account_words, by_server_name, listing, plural, verb
+from ._wording import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, by_server_name, listing, plural, verb
 
 _SILENT = 10.0
 """Seconds after which a leader counts a replica as not heard (raft.go: lost quorum interval)."""
@@ -199,7 +200,7 @@ def _replica_remedies(
     down = tuple(name for name in nodes if (node := cluster.node(name)) is not None and node.is_down)
     if down:
         return start(down)
-    again = resubmit(stream.name, stream.config.num_replicas, account_words(cluster, stream.account), stream.account)
+    again = resubmit(cluster, stream)
     look = Remedy("Check whether the replica catches up", (nats("stream", "info", name=stream.name),))
     known = [name for name in nodes if cluster.node(name) is not None]
     # its configuration is there already: to reapply it does nothing

@@ -25,11 +25,12 @@ from symphony_doctor.api import (
     Subject,
     check,
     known,
+    size_words,
 )
 
 from ._commands import RESTART, describe_container, edit
 from ._ongoing_complaints import recent_events
-from ._wording import FULL_DISK, size_words
+from ._wording import FULL_DISK
 
 
 @check(

@@ -25,12 +25,14 @@ from symphony_doctor.api import (
     known,
     on_each,
     path_argument,
+    size_words,
 )
 
-from ._commands import REPORT_JETSTREAM, edit, edit_stream, nats, push_commands
+from ._commands import REPORT_JETSTREAM, edit, nats, push_commands
+from ._scaling import edit_stream
 from ._starting import fatal_line
 from ._streams import largest_reservations, limit_of
-from ._wording import account_words, plural, size_words
+from ._wording import account_words, plural
 
 
 @check(
@@ -194,7 +196,7 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
         percent = 100 * used / limit
         amount, of = (size_words(used), size_words(limit)) if key == "max_bytes" else (f"{used:,}", f"{limit:,}")
         change = (
-            edit_stream(stream.name, "--max-bytes", 2 * limit, bucket_option="--max-bucket-size")
+            edit_stream(stream.name, stream.config, "--max-bytes", 2 * limit, bucket_option="--max-bucket-size")
             if key == "max_bytes"
             else nats("stream", "edit", name=stream.name, options=("--max-msgs", str(2 * limit), "-f"))
         )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -25,11 +24,13 @@ from symphony_doctor.api import (
     Subject,
     check,
     known,
+    preflight_scaling,
     replicas_wanted,
 )
 
-from ._commands import LIST_SERVERS, restart, resubmit, set_replicas
-from ._wording import DIVIDED, DOWN, ISOLATED, LESS_REDUNDANT, UNCHANGEABLE, account_words, listing, plural
+from ._commands import LIST_SERVERS, restart
+from ._scaling import fewer_replicas, resubmit
+from ._wording import DIVIDED, DOWN, ISOLATED, LESS_REDUNDANT, UNCHANGEABLE, listing, plural
 
 _Settings = dict[str, str]
 _Key = tuple[str, str]
@@ -193,9 +194,7 @@ def _split(
             for key in (_differing(settings, model) if source else keys)
         ),
         # a start with the file as it is would apply its limits: each member writes the file anew, without a restart
-        remedies=(
-            resubmit(stream.name, stream.config.num_replicas, account_words(cluster, stream.account), stream.account),
-        ),
+        remedies=(resubmit(cluster, stream),),
     )
 
 
@@ -240,11 +239,10 @@ def replicas_too_high(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from unrouted  # there may be more nodes
         return
     wanted = replicas_wanted(cluster.size)
-    for stream in cluster.streams:
+    limits = ((each, wanted if each.config.is_file else max(1, cluster.size)) for each in cluster.streams)
+    high = [(stream, most) for stream, most in limits if stream.config.num_replicas > most]
+    for (stream, most), verdict in zip(high, preflight_scaling(cluster, high), strict=True):
         had = stream.config.num_replicas
-        most = wanted if stream.config.is_file else max(1, cluster.size)
-        if had <= most:
-            continue
         nodes = tuple(sorted(stream.listed_by or stream.directories))
         yield Finding(
             title=(
@@ -268,13 +266,5 @@ def replicas_too_high(cluster: Cluster) -> Iterator[Finding | Gap]:
                 ),
             ),
             # nothing is lost by too many: to give some up is for people to decide
-            remedies=(_ADD_NODE,)
-            if cluster.size == _TWO
-            else (
-                replace(
-                    set_replicas(stream.name, most, account_words(cluster, stream.account), stream.account),
-                    action=None,
-                    parameters=(),
-                ),
-            ),
+            remedies=(_ADD_NODE if cluster.size == _TWO else fewer_replicas(cluster, stream, verdict),),
         )

@@ -23,11 +23,13 @@ from symphony_doctor.api import (
     StreamKey,
     check,
     known,
+    preflight_scaling,
     replicas_wanted,
     unlisted_accounts,
 )
 
-from ._commands import nats, option, restart, restart_commands, resubmit, set_replicas
+from ._commands import nats, option, restart, restart_commands
+from ._scaling import resubmit, set_replicas
 from ._streams import EXPIRED, STORED, YOUNG, members_of, subject_of
 from ._wording import (
     AT_RISK,
@@ -72,9 +74,11 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: a bucket that was created while the cluster was smaller. Symphony adds replicas at its next
     start.
 
-    By hand: scale the stream with the nats command line, as a user of the account that owns it. If the servers answer
-    'no suitable peers for placement', cluster.name may have been changed after the stream was created: stop all nodes,
-    restore the former name, and start them.
+    By hand: scale the stream with the nats command line, as a user of the account that owns it. The servers do not
+    check that the data fits: every replica counts against the limits of the account and of its node. Use
+    `symphony-doctor fix` for interest streams, mirrors and streams with sources, which can lose messages or stop when
+    they are scaled by hand. If the servers answer 'no suitable peers for placement', cluster.name may have been changed
+    after the stream was created: stop all nodes, restore the former name, and start them.
 
     Verify: `nats stream info STREAM` shows the replicas, all of them current.
     """
@@ -87,13 +91,12 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
         for node in cluster.nodes
         if isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
     }
-    for stream in cluster.streams:
+    low = [stream for stream in cluster.streams if stream.config.is_file and stream.config.num_replicas < wanted]
+    for stream, verdict in zip(low, preflight_scaling(cluster, ((each, wanted) for each in low)), strict=True):
         had = stream.config.num_replicas
-        if not stream.config.is_file or had >= wanted:
-            continue
         awaited = sorted(down | off) if cluster.size - len(down | off) < wanted else []
         holders = _holders(cluster, stream)
-        scale = set_replicas(stream.name, wanted, account_words(cluster, stream.account), stream.account)
+        scale = set_replicas(cluster, stream, verdict)
         detail = "The stream tolerates fewer failed nodes than the cluster."
         if had == 1 and down.issuperset(holders):
             detail = f"{listing(holders)} is down. The stream is unavailable until it is up again."
@@ -242,7 +245,7 @@ def _directory_remedies(cluster: Cluster, stream: Stream, nodes: tuple[str, ...]
     if stream.listed_by & set(nodes):
         # a server that lost the files under it fails to write any configuration into them until it is restarted
         return (fetch,)
-    again = resubmit(stream.name, stream.config.num_replicas, account_words(cluster, stream.account), stream.account)
+    again = resubmit(cluster, stream)
     return (again, fetch)
 
 

@@ -129,8 +129,10 @@ from symphony_doctor.model.server import (
     Server,
 )
 from symphony_doctor.model.services import ClusterInfo, Ui, UiAnswer
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling
 
-VERSION = 5
+VERSION = 6
 """Raised with each addition that a rule may rely on; what an older version had stays. See docs/writing-a-check.md."""
 
 T = TypeVar("T")
@@ -278,6 +280,7 @@ __all__ = [
     "MetaView",
     "Missing",
     "NatsConfig",
+    "Need",
     "Node",
     "Obstacle",
     "Operation",
@@ -317,6 +320,7 @@ __all__ = [
     "Setting",
     "SettingChange",
     "Severity",
+    "Shortage",
     "Signer",
     "State",
     "Step",
@@ -334,6 +338,7 @@ __all__ = [
     "Ui",
     "UiAnswer",
     "UpstreamState",
+    "Verdict",
     "Vote",
     "Wrapper",
     "cannot_start",
@@ -353,10 +358,12 @@ __all__ = [
     "path_argument",
     "peer_id",
     "pod_of",
+    "preflight_scaling",
     "quorum_of",
     "replicas_wanted",
     "reported_accounts",
     "separating_settings",
+    "size_words",
     "start_pod",
     "store_reason",
     "unlisted_accounts",

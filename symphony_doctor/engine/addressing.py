@@ -332,6 +332,9 @@ def _arguments(arguments: tuple[str, ...], access: Access, own: tuple[str, ...])
         return arguments
     if arguments[:2] == ("symphony-doctor", "run"):
         return (*arguments, *(access.nodes or access.every_server), *access.tls, *access.credentials)
+    if arguments[:3] == ("symphony-doctor", "fix", "--select"):
+        given = ("--repair-creds", own[1]) if own[:1] == ("--creds",) else ()
+        return (*arguments, *(access.nodes or access.every_server), *access.tls, *access.credentials, *given)
     if arguments[:2] == ("symphony-doctor", "join"):
         return (*arguments, *access.tls, *access.credentials)
     if not _asks(arguments, access):

@@ -36,7 +36,9 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.identity import Tier
+from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.sizes import UNITS, size_words
 from symphony_doctor.safety.room import UNLIMITED, AccountRoom, NodeRoom, Room, Space, StreamUse
 
@@ -51,6 +53,7 @@ __all__ = [
     "StreamUse",
     "Verdict",
     "preflight",
+    "preflight_scaling",
 ]
 
 HEADROOM_PERCENT: Final = 10
@@ -127,6 +130,15 @@ def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
     wanted = tuple(changes)
     judge = _Judge(room, wanted)
     return tuple(map(judge.verdict, wanted))
+
+
+def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
+    """Return for some streams of a cluster whether there is room for so many replicas, one after the other."""
+    every = tuple(wanted)
+    if not every:
+        return ()
+    room = Room.of_cluster(cluster)
+    return preflight(room, (Change(room.streams[each.account, each.name], replicas) for each, replicas in every))
 
 
 class _Measure(StrEnum):

@@ -19,6 +19,7 @@ from symphony_doctor.model.jetstream import Stream, reported_accounts
 
 UNLIMITED: Final = -1
 _GLOBAL_ACCOUNT: Final = "$G"
+_MOST_DIGITS: Final = 19
 
 
 class Space(Struct, frozen=True):
@@ -234,7 +235,7 @@ def _stream(stream: Stream, names: Mapping[str, str]) -> StreamUse:
         nodes=tuple(sorted(nodes)),
         replicas=max(1, stream.config.num_replicas),
         is_file=stream.config.is_file,
-        max_bytes=int(max_bytes) if max_bytes.isdecimal() else 0,
+        max_bytes=int(max_bytes) if max_bytes.isdecimal() and len(max_bytes) <= _MOST_DIGITS else 0,
         tags=tuple(_text(value) for path, value in settings.items() if path.startswith("placement.tags.")),
         cluster=_text(settings.get("placement.cluster", '""')),
         consumers=state.consumers if state else 0,

@@ -16,7 +16,7 @@ from symphony_doctor.model.configuration import (
     RouteAddress,
     Setting,
 )
-from symphony_doctor.model.identity import Located, Preloaded, Token
+from symphony_doctor.model.identity import Located, Preloaded, Tier, Token
 from symphony_doctor.model.jetstream import (
     Replica,
     StreamConfig,
@@ -48,7 +48,10 @@ def token(kind: str, subject: str, issuer: str, **claims: object) -> Token:
         signature_valid=True,
         digest=f"{subject[:2]}{'0' * 62}",
     )
-    return replace(base, **claims)
+    changed = replace(base, **claims)
+    if "tiers" in claims or not changed.grants_jetstream:
+        return changed
+    return replace(changed, tiers=(Tier(0, changed.max_memory, changed.max_file, -1, -1),))
 
 
 def stream_state(
@@ -145,6 +148,7 @@ def server(name: str, operator: Token, *, clustered: bool) -> Server:
         config_loaded_at=NOW - 7200,
         config_digest="sha256:0",
         slow_consumers=0,
+        tags=(),
         listeners=(
             Listener(Port.CLIENT, "0.0.0.0", 4222, tls=False, not_after=None),  # noqa: S104
             Listener(Port.WEBSOCKET, "0.0.0.0", 9222, tls=False, not_after=None),  # noqa: S104

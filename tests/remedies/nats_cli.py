@@ -24,7 +24,18 @@ _PATIENCE = 5.0
 _QUIET = 2.0
 """Seconds without a further reply after which all have answered."""
 
-_FLAGS = {"-f", "--force", "--force-stdin", "--raw", "-a", "--accounts", "--streams", "--config", "--raft"}
+_FLAGS = {
+    "-f",
+    "--no-mirror",
+    "--force",
+    "--force-stdin",
+    "--raw",
+    "-a",
+    "--accounts",
+    "--streams",
+    "--config",
+    "--raft",
+}
 _CONFIG = {"--replicas": "num_replicas", "--max-bytes": "max_bytes", "--max-bucket-size": "max_bytes"} | {
     "--max-msgs": "max_msgs"
 }

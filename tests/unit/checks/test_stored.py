@@ -214,7 +214,7 @@ def test_js009_a_limit_of_one_kind_that_is_not_set_hides_no_other() -> None:
             BUCKET,
             "max_bytes",
             "95 % of its max_bytes: 950 bytes of 1000 bytes",
-            "nats kv edit jobs --max-bucket-size 2000",
+            "nats kv edit jobs --max-bucket-size 2000 --no-mirror",
         ),
         (
             "orders",

@@ -1,0 +1,68 @@
+"""Printed commands scale a stream only where it fits and keeps its messages and settings."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.finding import Remedy
+from symphony_doctor.model.identity import Tier
+from symphony_doctor.testing import USER, healthy, stream_state
+
+from .judging import only
+from .test_streams import plus
+
+OWN = ("symphony-doctor fix --select JS001",)
+BY_HAND = "nats kv edit jobs --replicas 3"
+
+
+def limited(cluster: Cluster, *tiers: Tier) -> Cluster:
+    accounts = (replace(each, token=replace(each.token, tiers=tiers)) for each in cluster.accounts)
+    return replace(cluster, accounts=tuple(accounts))
+
+
+def remedy(name: str, settings: dict[str, str], *tiers: Tier, mirror: str | None = None) -> Remedy:
+    state = stream_state(name, USER, ("node1",), mirror=mirror)
+    cluster = plus(healthy(), replace(state, config=replace(state.config, settings=tuple(settings.items()))))
+    (found,) = only("JS001", limited(cluster, *tiers) if tiers else cluster).remedies
+    assert found.action == "stream.set-replicas"
+    return found
+
+
+@pytest.mark.parametrize(
+    ("settings", "lines"),
+    [
+        ({"max_msgs_per_subject": "1", "discard": '"new"', "subjects.0": '"$KV.jobs.>"'}, (BY_HAND,)),
+        ({"max_msgs_per_subject": "10"}, (f"{BY_HAND} --no-mirror",)),
+        ({"metadata.owner": '"x"'}, (f"{BY_HAND} --no-mirror",)),
+        ({"max_age": "1000000000", "duplicate_window": "1000000000"}, (f"{BY_HAND} --no-mirror",)),
+        ({"max_msgs_per_subject": "-1"}, OWN),
+        ({"discard": '"old"'}, OWN),
+        ({"max_msgs": "1000"}, OWN),
+        ({"allow_msg_ttl": "true"}, OWN),
+        ({"subjects.0": '"other.>"'}, OWN),
+    ],
+)
+def test_kv_edit_is_printed_only_if_it_keeps_the_settings(settings: dict[str, str], lines: tuple[str, ...]) -> None:
+    assert remedy("KV_jobs", settings).lines == lines
+
+
+def test_the_doctor_scales_what_can_lose_messages_or_stop() -> None:
+    assert remedy("events", {"retention": '"interest"'}).lines == OWN
+    assert remedy("copy", {}, mirror="events").lines == OWN
+    assert remedy("jobs", {"retention": '"workqueue"'}).lines == ("nats stream edit jobs --replicas 3 -f",)
+
+
+@pytest.mark.parametrize(
+    ("settings", "tier", "words"),
+    [
+        ({}, Tier(0, -1, 500, -1, -1), "Account alice needs a disk storage limit of"),
+        ({}, Tier(1, -1, -1, -1, -1), "needs the tier R3 in its JWT, which has only R1"),
+        ({"placement.tags.0": '"ssd"'}, Tier(0, -1, -1, -1, -1), "node2 needs the server tag ssd"),
+    ],
+)
+def test_what_is_needed_replaces_the_command(settings: dict[str, str], tier: Tier, words: str) -> None:
+    found = remedy("orders", settings, tier)
+    assert words in found.title
+    assert found.lines == OWN
