@@ -32,22 +32,22 @@ from symphony_doctor.model.action import (
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk, Severity
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.prediction import Prediction
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies import journal as journals
+from symphony_doctor.remedies import ledger
 from symphony_doctor.remedies.access import LIFETIME, RepairAccess, log_in
 from symphony_doctor.remedies.actions.procedure import PROCEDURE
-from symphony_doctor.model.keys import system_account
-from symphony_doctor.remedies import ledger
 from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.scaling import AT_ONCE
-from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
 from symphony_doctor.remedies.journal import Entry, Journal
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
 from symphony_doctor.remedies.remote_lock import locked_remotely
+from symphony_doctor.remedies.scaling import AT_ONCE
+from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
 from symphony_doctor.remedies.step_io import Endpoint, StepIO, connect
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.sources.deadline import pause_after
@@ -222,14 +222,18 @@ class Executor(Struct, frozen=True):
         last: Diagnosis | None = None
         for batch in batches(plan.steps, {name for name, action in self.actions.items() if action.scales}):
             # the steps of a batch have the same cause
-            earlier = {kind: _alike(each, outcomes.values()) for kind, each in {_kind(each): each for each in batch}.items()}
+            earlier = {
+                kind: _alike(each, outcomes.values()) for kind, each in {_kind(each): each for each in batch}.items()
+            }
             is_blocked = any(
                 each.planned.finding == batch[0].cause and each.verdict not in {Verdict.FIXED, Verdict.NOT_NEEDED}
                 for each in outcomes.values()
             )
             chosen = []
             for planned in batch:
-                reason = "its cause is not repaired" if is_blocked else _left_out(planned, agreed, earlier[_kind(planned)])
+                reason = (
+                    "its cause is not repaired" if is_blocked else _left_out(planned, agreed, earlier[_kind(planned)])
+                )
                 if reason:
                     outcomes[planned.id] = Outcome(planned, Verdict.LEFT_OUT, reason)
                 else:
@@ -253,12 +257,16 @@ class Executor(Struct, frozen=True):
         outcomes: dict[str, Outcome] = {}
         ready = []
         findings = {each.id: each for each in before.report.findings}
-        refusals = {planned.id: self._changed(planned, findings.get(planned.finding), before.cluster) for planned in batch}
+        refusals = {
+            planned.id: self._changed(planned, findings.get(planned.finding), before.cluster) for planned in batch
+        }
         lacking = lack_of_room((each.step for each in batch if not refusals[each.id]), before.cluster, self.actions)
         for planned in batch:
             refusal = refusals[planned.id]
             if planned.step in lacking:
-                refusal = Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {lacking[planned.step]}")
+                refusal = Outcome(
+                    planned, Verdict.REFUSED, f"the cluster changed since the plan: {lacking[planned.step]}"
+                )
             if refusal is None:
                 ready.append(planned)
                 continue
@@ -313,7 +321,9 @@ class Executor(Struct, frozen=True):
                 is_proven = not last.has_failed if isinstance(last, _Made) else guard is not None
             left = batch[len(results) :]
             results += (
-                await asyncio.gather(*map(one, left)) if is_proven else (Outcome(each, Verdict.LEFT_OUT, _FAILS) for each in left)
+                await asyncio.gather(*map(one, left))
+                if is_proven
+                else (Outcome(each, Verdict.LEFT_OUT, _FAILS) for each in left)
             )
             return results if guard is None else await self._audited(results, guard)
 
@@ -338,10 +348,14 @@ class Executor(Struct, frozen=True):
     async def _audited(self, results: Sequence[_Made | Outcome], guard: ScalingGuard) -> list[_Made | Outcome]:
         """Compare the streams of all steps that changed something, and roll back where that removes a difference."""
         made = {each.planned.step["stream"]: each for each in results if isinstance(each, _Made)}
-        audits = await guard.audit(made, failed={name for name, each in made.items() if each.has_failed}, rolls_back=True)
+        audits = await guard.audit(
+            made, failed={name for name, each in made.items() if each.has_failed}, rolls_back=True
+        )
         self._try_append(
             *(
-                self._entry(planned.id, journals.UNDONE, planned.step, planned.finding, words=f"rolled back: {audit.words}")
+                self._entry(
+                    planned.id, journals.UNDONE, planned.step, planned.finding, words=f"rolled back: {audit.words}"
+                )
                 for name, audit in audits.items()
                 if audit.is_rolled_back
                 for planned in [made[name].planned]
@@ -352,7 +366,9 @@ class Executor(Struct, frozen=True):
             for each in results
         ]
 
-    async def _attempt(self, planned: PlannedStep, client: Client | None, guard: ScalingGuard | None) -> _Made | Outcome:
+    async def _attempt(
+        self, planned: PlannedStep, client: Client | None, guard: ScalingGuard | None
+    ) -> _Made | Outcome:
         step, begun = planned.step, list[bool]()
         self.tell(f"{planned.id}: {step.title} ...")
 
@@ -402,7 +418,9 @@ class Executor(Struct, frozen=True):
             )
         return None
 
-    async def _log_in(self, stack: AsyncExitStack, access: Access | None, cluster: Cluster, lifetime: float = LIFETIME) -> Client | None:
+    async def _log_in(
+        self, stack: AsyncExitStack, access: Access | None, cluster: Cluster, lifetime: float = LIFETIME
+    ) -> Client | None:
         if access is None:
             return None
         endpoints = endpoints_of(cluster, self.reach)
@@ -461,7 +479,10 @@ class Executor(Struct, frozen=True):
                 break
             await asyncio.sleep(pause_after(time.process_time() - began, _PAUSE))
         new = "; ".join(f"{each.code} {each.finding.title}" for each in fresh[:3])
-        return [_judged(each, self.actions[each.planned.step.action], is_gone=each.planned.finding not in there, new=new) for each in made], after
+        return [
+            _judged(each, self.actions[each.planned.step.action], is_gone=each.planned.finding not in there, new=new)
+            for each in made
+        ], after
 
     async def undo(self, steps: Sequence[tuple[Entry, Entry]], cluster: Cluster) -> list[Undone]:
         """Put back what steps of one action and one account replaced; each is its last entry and the one before it.

@@ -155,11 +155,6 @@ def last_of_each(entries: tuple[Entry, ...]) -> dict[str, Entry]:
     return last
 
 
-def before_of(entries: tuple[Entry, ...], step: str) -> Entry | None:
-    """Return the line in which a step says what it replaces."""
-    return next((entry for entry in reversed(entries) if entry.step == step and entry.phase == BEGAN), None)
-
-
 def _unwritten(path: Path, error: OSError) -> JournalError:
     return JournalError(f"cannot write to the journal {path}: {(error.strerror or 'unknown error').lower()}")
 

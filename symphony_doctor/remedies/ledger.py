@@ -25,6 +25,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.remedies import scaling
 from symphony_doctor.remedies.connection import Connection, Requester, error_code
 from symphony_doctor.safety.ledger import (
@@ -40,7 +41,6 @@ from symphony_doctor.safety.ledger import (
     original_holder,
     stream_copy,
 )
-from symphony_doctor.model.scaling_mark import mark_of
 
 SYSTEM_SUBJECTS: Final = ("$SYS.REQ.ACCOUNT.*.JSZ", "$SYS.REQ.SERVER.PING.JSZ")
 ACCOUNT_INFO: Final = "$JS.API.INFO"
@@ -183,9 +183,9 @@ class Ledger(Struct, frozen=True):
             if full:
                 await asyncio.sleep(_USAGE)
                 full = newly_full(record, await read_full(self.account, self.servers))
-            return [*found, *full]
         except RepairFailed as error:
-            return [*found, Difference(Kind.UNKNOWN, "", str(error))]
+            full = [Difference(Kind.UNKNOWN, "", str(error))]
+        return [*found, *full]
 
     async def read(self, record: Record) -> Reading:
         """Return the present copies of the recorded streams."""

@@ -69,12 +69,12 @@ def make_plan(
             if not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps):
                 repaired.add(found.id)
     lacking = lack_of_room((step for _, steps in taken for step in steps), cluster, by_name)
-    for found, steps in taken:
-        declined += (
-            DeclinedStep(found.id, found.code, found.finding.title, step.action, lacking[step])
-            for step in steps
-            if step in lacking
-        )
+    declined += (
+        DeclinedStep(found.id, found.code, found.finding.title, step.action, lacking[step])
+        for found, steps in taken
+        for step in steps
+        if step in lacking
+    )
     refused = {found.id for found, steps in taken if not lacking.keys().isdisjoint(steps)}
     taken = [(found, steps) for found, steps in taken if refused.isdisjoint((found.id, roots[found.id]))]
     risk_of_root = {found.id: max(_RISKS[step.risk] for step in steps) for found, steps in taken}
@@ -101,7 +101,9 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
     # Symphony cannot work without its own buckets, so they get the room first
     keys = sorted(by_stream, key=lambda key: not key[1].startswith("KV_symphony_"))
     changes = (Change(room.streams[key], max(int(each["replicas"]) for each in by_stream[key])) for key in keys)
-    needed = [each for each in changes if each.replicas != each.stream.replicas or each.replicas > len(each.stream.nodes)]
+    needed = [
+        each for each in changes if each.replicas != each.stream.replicas or each.replicas > len(each.stream.nodes)
+    ]
     return {
         step: verdict.reason
         for verdict in preflight(room, needed)

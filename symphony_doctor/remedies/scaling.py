@@ -23,10 +23,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.scaling_mark import Mark, mark_of, with_mark, without_mark
 from symphony_doctor.remedies.connection import Requester, error_code, raise_if_refused
 from symphony_doctor.safety.ledger import followed, settings_changed, upstreams
 from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle
-from symphony_doctor.model.scaling_mark import Mark, mark_of, with_mark, without_mark
 
 AT_ONCE: Final = 64
 """Streams that are scaled at the same time: most of the time goes by in elections. 128 are only a tenth faster."""
@@ -116,6 +116,15 @@ async def scale(
         await _follow(account, stream, mark.upstreams)
     if is_marked:
         await _release(account, stream)
+
+
+async def finish(account: Requester, stream: str) -> bool:
+    """Complete an interrupted scaling; tell whether there was one."""
+    info = await read_info(account, stream)
+    mark = mark_of(info["config"])
+    if mark is not None:
+        await scale(account, stream, mark.replicas, info=info)
+    return mark is not None
 
 
 async def read_info(account: Requester, stream: str, seconds: float = _ELECTION) -> Info:

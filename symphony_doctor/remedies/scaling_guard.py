@@ -30,7 +30,7 @@ class Audit(Struct, frozen=True):
 
 
 class ScalingGuard:
-    """Guards streams of the account with the public key ``account``. ``full`` are the limits that are reached already."""
+    """Guards streams of the account with the public key ``account``. ``full`` are the limits reached already."""
 
     def __init__(self, ledger: Ledger, account: str, full: tuple[str, ...]) -> None:
         self._ledger = ledger
@@ -56,7 +56,9 @@ class ScalingGuard:
                     raise RepairRefused(f"{each.text}. Only the leader's copy is sure to stay")
         self._before[stream], self._replicas[stream] = before, replicas
 
-    async def audit(self, streams: Iterable[str], *, failed: Collection[str] = (), rolls_back: bool = False) -> dict[str, Audit]:
+    async def audit(
+        self, streams: Iterable[str], *, failed: Collection[str] = (), rolls_back: bool = False
+    ) -> dict[str, Audit]:
         """Compare recorded streams after their steps, and repair differences.
 
         Of those whose step ``failed``, the ones that it has not changed are left out.

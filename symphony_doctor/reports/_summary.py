@@ -293,6 +293,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
         Line("Read", _looked_at(report)),
         *_not_looked_at(report),
         *(Line("Unavailable", one_line(why), loud=True) for why in report.unseen),
+        *(Line("Differs", one_line(text), loud=True) for text in report.differences),
         *_by_reason("Skipped", skipped),
         *_by_reason("Incomplete", partly),
         *_by_reason("Optional", _not_given(report)),
@@ -375,6 +376,8 @@ def _doubts(report: Report) -> list[str]:
     """Return a sentence without its full stop for each reason not to call the cluster healthy."""
     crashed = len(report.results_of(Status.CRASHED))
     doubts = ["The run was interrupted and is incomplete"] if report.is_interrupted else []
+    if report.differences:
+        doubts.append(f"The repair left {plural(len(report.differences), 'difference')} from the state before it")
     if crashed:
         doubts.append(f"{plural(crashed, 'check')} crashed")
     skipped = _needed(report)

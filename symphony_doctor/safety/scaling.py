@@ -6,8 +6,6 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from msgspec import Struct
-
 _STAGED: Final = (2, 15)
 """From this version on, a stream gets its replicas before its consumers do, and stores how far it read its sources."""
 

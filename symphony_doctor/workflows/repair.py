@@ -420,7 +420,9 @@ async def undo(
         try:
             results = await _undo_group(group, journal, repair_options, request_of, known, environment, actions)
         except (RepairRefused, RepairFailed, RepairUncertain) as error:
-            results = [Undone(each.last.step, f"{each.last.step} was not undone: {error}", has_failed=True) for each in group]
+            results = [
+                Undone(each.last.step, f"{each.last.step} was not undone: {error}", has_failed=True) for each in group
+            ]
         for each in results:
             if not each.has_failed:
                 print_message(f"{each.step}: {each.words}" if len(steps) > 1 else each.words, known, notify)
@@ -428,7 +430,9 @@ async def undo(
         # streams do not depend on each other, but files and nodes can
         if groups and group[0].last.access is None and results[0].has_failed:
             names = ", ".join(each.last.step for rest in groups for each in rest)
-            left.append(f"Earlier steps were skipped: {names}. To undo one of them, run `symphony-doctor fix undo STEP`")
+            left.append(
+                f"Earlier steps were skipped: {names}. To undo one of them, run `symphony-doctor fix undo STEP`"
+            )
             break
     if left:
         raise NotUndone("\n".join(left))

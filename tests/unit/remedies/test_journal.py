@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.errors import JournalError, LeakError, UsageError
 from symphony_doctor.formats.nats.nkey import Kind, create_seed
 from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.history import choose_step_to_undo, folders_of, history, remote_folders_of
+from symphony_doctor.remedies.history import choose_steps_to_undo, folders_of, history, remote_folders_of
 from symphony_doctor.remedies.journal import Entry, Journal, default_directory
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -91,13 +91,13 @@ def test_history_says_what_was_interrupted_and_what_can_be_undone(journal: Journ
     assert [each.state for each in past] == [
         "done", f"interrupted: {path} is the complete new file", "refused", "undone",
     ]  # fmt: skip
-    assert choose_step_to_undo(past, None, frozenset()).last.step == "p-2"
-    assert choose_step_to_undo(past, "p-1", frozenset()).last.step == "p-1"
+    for wanted, steps in ((None, ["p-2", "p-1"]), ("p", ["p-2", "p-1"]), ("p-1", ["p-1"])):
+        assert [each.last.step for each in choose_steps_to_undo(past, wanted, frozenset())] == steps
     for wrong in ("p-3", "p-4", "p-9"):
         with pytest.raises(UsageError):
-            choose_step_to_undo(past, wrong, frozenset())
+            choose_steps_to_undo(past, wrong, frozenset())
     with pytest.raises(UsageError):
-        choose_step_to_undo(past, None, frozenset({"config.set"}))
+        choose_steps_to_undo(past, None, frozenset({"config.set"}))
 
 
 def test_files_of_another_host_are_put_back_as_they_were_reached() -> None:

@@ -14,7 +14,7 @@ from symphony_doctor.model.action import Action, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.identity import OperatorIdentity
+from symphony_doctor.model.identity import OperatorIdentity, Tier
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.plan import Plan, PlannedStep
 from symphony_doctor.model.report import ReportedFinding
@@ -45,9 +45,16 @@ GIVEN = {account: Credentials(label="a test") for account in (SYSTEM, SYMPHONY, 
 REACH = RepairAccess(GIVEN, {name: Path(f"/{name}") for name in ("node1", "node2", "node3")})
 
 
-def plan(cluster: Cluster, reach: RepairAccess = REACH) -> Plan:
+def limited(cluster: Cluster, max_file: int = -1) -> Cluster:
+    """Give every account a limit for its files."""
+    tiers = (Tier(0, max_file=max_file, max_memory=-1, max_streams=-1, max_consumers=-1),)
+    accounts = (replace(each, token=replace(each.token, tiers=tiers)) for each in cluster.accounts)
+    return replace(cluster, accounts=tuple(accounts))
+
+
+def plan(cluster: Cluster, reach: RepairAccess = REACH, max_file: int = -1) -> Plan:
     report = diagnose(installed_checks(), cluster)
-    return make_plan("p", report, cluster, ACTIONS.actions.values(), reach)
+    return make_plan("p", report, limited(cluster, max_file), ACTIONS.actions.values(), reach)
 
 
 def steps(action: str, cluster: Cluster, **parameters: str) -> tuple[Step, ...] | Refusal:
@@ -76,8 +83,8 @@ def one_replica(cluster: Cluster, name: str = "KV_jobs", account: str = USER) ->
 def test_all_actions_are_loaded() -> None:
     assert sorted(ACTIONS.actions) == [
         "account.push", "cluster.join", "config.copy-identity", "config.set", "meta.remove-peer", "meta.rescue",
-        "nodes.procedure", "stream.add-missing-replicas", "stream.move-leader", "stream.resubmit",
-        "stream.set-replicas",
+        "nodes.procedure", "stream.add-missing-replicas", "stream.finish-scaling", "stream.move-leader",
+        "stream.resubmit", "stream.set-replicas",
     ]  # fmt: skip
     assert ACTIONS.broken == ()
     for action in ACTIONS.actions.values():
@@ -94,7 +101,7 @@ def test_four_times_the_findings_take_four_times_the_work(actions: dict[str, Act
             )
             for each in cluster.streams
         )
-        cluster = replace(cluster, streams=tuple(every))
+        cluster = limited(replace(cluster, streams=tuple(every)))
         report = diagnose([rule for rule in installed_checks() if rule.code == "JS001"], cluster)
         reach = RepairAccess({each.key: Credentials(label="a test") for each in cluster.accounts}, REACH.directories)
         return instructions(lambda: make_plan("p", report, cluster, actions.values(), reach))
