@@ -24,7 +24,7 @@ from symphony_doctor.formats.nats.jwt_change import (
 )
 from symphony_doctor.formats.nats.jwt_trust import Validity, validity
 from symphony_doctor.model.action import Access
-from symphony_doctor.remedies.access import temporary_user
+from symphony_doctor.remedies.access import LIFETIME, temporary_user
 from symphony_doctor.remedies.adoption import AdoptionFailed
 from symphony_doctor.remedies.resolvers import Copies, push, read_copies
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -49,7 +49,9 @@ class AccountLogins:
         makes_keys: bool,
         note: Callable[[str, str], None],
         files: Callable[[str], Awaitable[Iterable[bytes]]] | None = None,
+        lifetime: float = LIFETIME,
     ) -> None:
+        self._lifetime = lifetime
         self._symphony = symphony.encode("ascii", "replace")
         self._files = files
         self._given = given
@@ -62,10 +64,6 @@ class AccountLogins:
     def __repr__(self) -> str:
         """Show no key."""
         return "AccountLogins()"
-
-    async def can_enter(self, system: Client, account: str) -> bool:
-        """Tell whether a user of an account can be had, without making one."""
-        return not await self.obstacle(system, account)
 
     async def obstacle(self, system: Client, account: str) -> str:
         """Return why no user of an account can be had, or an empty text. Nothing is changed."""
@@ -100,11 +98,11 @@ class AccountLogins:
             return self._given[account]
         access = Access(account, publish)
         if account in self._temporary:
-            return temporary_user(access, self._temporary[account], time.time())
+            return temporary_user(access, self._temporary[account], time.time(), self._lifetime)
         copies = await read_copies(system, account)
         signer = self._signer(copies)
         if signer is not None:
-            return temporary_user(access, signer, time.time())
+            return temporary_user(access, signer, time.time(), self._lifetime)
         if not self._makes_keys or not self._operators or not any(copies.held):
             return None
         seed = nkey.create_seed(nkey.Kind.ACCOUNT)
@@ -116,7 +114,7 @@ class AccountLogins:
         except JwtChangeError as error:
             raise _failure(account, error) from None
         self._temporary[account] = seed
-        return temporary_user(access, seed, time.time())
+        return temporary_user(access, seed, time.time(), self._lifetime)
 
     async def remove_key(self, system: Client, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep what else its JWT says by now.

@@ -90,6 +90,8 @@ class StreamRecord(Struct, frozen=True):
     """servers whose replicas are not current, as the same server reports them"""
     created: str = ""
     size: int = 0
+    refills: bool = False
+    """it is a mirror whose origin is known to have all its messages"""
     silent: dict[str, float] = {}
     """seconds since it heard from each of its origins"""
 

@@ -13,15 +13,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.remedies.adoption import AdoptionFailed, ServerState, StreamRecord, ask_jetstream
 from symphony_doctor.remedies.stream_backup import back_up, last_sequence, restore
 
 _HELD: Final = "_symphony_doctor.held"
 _PLACEHOLDER: Final = "_symphony_doctor.placeholder"
 _BACKS_UP_MEMORY: Final = (2, 15)
-_LIMITS: Final = ("retention", "max_msgs", "max_bytes", "max_age", "max_msgs_per_subject")
 _PAUSE: Final = timedelta(hours=1)
 _IN_FLIGHT: Final = 0.5
 """Seconds for clients to acknowledge what was delivered before the pause."""
@@ -38,26 +40,24 @@ class NamedLoss(Struct, frozen=True):
 
 def volatile(streams: Collection[StreamRecord]) -> list[StreamRecord]:
     """Return the streams in memory that do not fill up again from an origin."""
-    by_name: dict[str, list[StreamRecord]] = {}
-    for each in streams:
-        by_name.setdefault(each.name, []).append(each)
-
-    def refills(mirror: StreamRecord) -> bool:
-        link = mirror.config["mirror"]
-        origins = [each for each in by_name.get(link["name"], ()) if each is not mirror]
-        # the origin of an external mirror is in any account that exports it
-        origins = [each for each in origins if link.get("external") or each.account == mirror.account]
-        return not _positions(mirror) and (not mirror.messages or any(_covers(each, mirror) for each in origins))
-
-    return [each for each in streams if not each.is_file and not (each.is_mirror and refills(each))]
+    return [each for each in streams if not each.is_file and (_positions(each) or not _refills(each))]
 
 
-def _covers(origin: StreamRecord, mirror: StreamRecord) -> bool:
-    """Tell whether an origin has all messages of its mirror. With equal limits, a mirror that differs only lags."""
-    if origin.config.get("retention", "limits") != "limits":
-        return False
-    has_all = origin.first <= mirror.first and origin.messages >= mirror.messages
-    return has_all or all(origin.config.get(key) == mirror.config.get(key) for key in _LIMITS)
+def _refills(stream: StreamRecord) -> bool:
+    return stream.is_mirror and (stream.refills or is_system_view(stream.config["mirror"]["name"], "memory"))
+
+
+def refilled(cluster: Cluster) -> tuple[tuple[str, str], ...]:
+    """Return account and name of the mirrors in memory whose origins have all their messages."""
+    origins = Origins(cluster)
+    mirrors = (each for each in cluster.streams if each.config.mirror is not None and not each.config.is_file)
+    return tuple((each.account, each.name) for each in mirrors if origins.refill(each) is Refill.WHOLE)
+
+
+def with_refills(streams: Iterable[StreamRecord], keys: Iterable[tuple[str, str]]) -> tuple[StreamRecord, ...]:
+    """Return streams in which those that ``refilled`` has named are marked."""
+    marked = set(keys)
+    return tuple(replace(each, refills=each.key in marked) for each in streams)
 
 
 def _positions(stream: StreamRecord) -> list[str]:

@@ -91,6 +91,8 @@ class JoinRecord(Struct):
     """streams whose loss, or that of their consumers' positions, was confirmed"""
     carried: tuple[tuple[str, str], ...] = ()
     """account and name of the streams in memory that come back from their backups"""
+    refilled: tuple[tuple[str, str], ...] = ()
+    """mirrors in memory that need no backup"""
     is_held: bool = False
     """the carried streams do not work yet"""
     digests: dict[str, str] | None = None

@@ -93,7 +93,7 @@ class Replication:
         found = await self._scale_all(system)
         if self._failed:
             # a server of 2.10 sometimes takes no part in any stream after its start
-            late = {name for each in await site.all_streams(system) for name in each.late}
+            late = {name for each in await site.streams(system) for name in each.late}
             for node in site.others:
                 if node.name in late and not node.is_member and await site.may_restart(system, node):
                     await site.restart((node,), "its replicas are late")
@@ -106,7 +106,7 @@ class Replication:
         self.limited.clear()
         site.tell(f"Scaling each stream to {wanted} replicas")
         # clients create streams meanwhile, too
-        now = await site.all_streams(system)
+        now = await site.streams(system)
         before = {each.key: each for each in site.record.streams}
         streams = with_own_data(now)
         refused = without_room(await self._room(), streams, wanted)
@@ -124,8 +124,12 @@ class Replication:
                 progress.advance()
 
             await together(map(one, list(replicas)))
-            differences = await ledger.verify(record, replicas)
-            names = replicas.keys() - {each.stream for each in differences}
+            # the ledger would wait for the replicas that have no room
+            whole = [
+                it for it in record.streams if (account, it.name) not in refused or len(it.members) >= replicas[it.name]
+            ]
+            differences = await ledger.verify(replace(record, streams=tuple(whole)), replicas)
+            names = {each.name for each in whole} - {each.stream for each in differences}
             earlier = recorded(site.record, (before[account, name] for name in names if (account, name) in before))
             differences += await ledger.compare(Record(account, earlier, record.full), replicas)
             found.extend(dict.fromkeys(f"account {account}: {each.text}" for each in differences))

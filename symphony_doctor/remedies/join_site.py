@@ -20,7 +20,15 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.remedies.account_logins import AccountLogins
 from symphony_doctor.remedies.adoption import ServerState, StreamRecord, ask_jetstream, read_all_streams, read_state
 from symphony_doctor.remedies.join_configuration import NodeFiles, PlannedNode
-from symphony_doctor.remedies.join_memory import bring_back, carry_out, hold, obstacle, restart_losses, volatile
+from symphony_doctor.remedies.join_memory import (
+    bring_back,
+    carry_out,
+    hold,
+    obstacle,
+    restart_losses,
+    volatile,
+    with_refills,
+)
 from symphony_doctor.remedies.join_record import JoinRecord, Kept, Phase, RecordFile
 from symphony_doctor.remedies.step_io import Endpoint, connect
 from symphony_doctor.sources.deadline import Deadline
@@ -29,12 +37,19 @@ from symphony_doctor.sources.nats.info import greet
 
 _POLL: Final = 0.5
 _ANSWERS: Final = 60.0
+_LOAD: Final = 0.05
+_LOADED_BYTES: Final = 20e6
+"""Seconds for each stream, and bytes a second, of the slowest start that is waited for."""
+
 _RESTART: Final = 45.0
 _AT_ONCE: Final = 8
 """Accounts that are worked on at the same time."""
 
+_LOGIN: Final = 24 * 3600.0
+"""Seconds: a server closes the connection of a user that expires, and large streams take hours to get replicas."""
+
 _PART: Final = 256
-"""Streams that one user works on."""
+"""Streams that are recorded, changed and compared together."""
 
 Tell = Callable[[str], None]
 Work = Callable[[Client, Sequence[StreamRecord]], Awaitable[None]]
@@ -97,6 +112,8 @@ class Site:
             symphony,
             makes_keys=access is not None and access.makes_keys,
             note=self._note_key,
+            files=self._account_files,
+            lifetime=_LOGIN,
         )
 
     @property
@@ -171,7 +188,8 @@ class Site:
     @asynccontextmanager
     async def system(self) -> AsyncIterator[Client]:
         """Connect to the primary as a user of the system account; wait while it starts."""
-        until = time.monotonic() + _ANSWERS
+        # it accepts clients only after it has loaded all streams
+        until = time.monotonic() + _ANSWERS + sum(_LOAD + each.size / _LOADED_BYTES for each in self.record.streams)
         while isinstance(found := await find_endpoint(self.primary.client, self.access), Missing):
             if time.monotonic() > until:
                 raise JoinFailed(f"{self.primary.name} does not respond: {found.why}")
@@ -222,7 +240,7 @@ class Site:
         """Tell whether a node is known to hold nothing in memory that only it has."""
         if await read_state(system, node.name) is None:
             return self.record.grows or self.record.phase is Phase.PREPARED
-        own = await read_all_streams(system, (node.name,))
+        own = await self.streams(system, (node.name,))
         return not any(each.last and each.config["num_replicas"] == 1 for each in volatile(own))
 
     async def remove(self, system: Client, name: str) -> None:
@@ -242,16 +260,21 @@ class Site:
         if peer_id(name) in leader.ids or leader.size > len(self.nodes):
             await ask_jetstream(system, "SERVER.REMOVE", {"peer_id": peer_id(name)})
 
-    async def all_streams(self, system: Client) -> tuple[StreamRecord, ...]:
-        """Return the streams of all nodes."""
-        return await read_all_streams(system, [each.name for each in self.nodes])
+    async def streams(self, system: Client, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
+        """Return the streams of some servers, by default of all nodes."""
+        names = [each.name for each in self.nodes] if servers is None else servers
+        return with_refills(await read_all_streams(system, names), self.record.refilled)
 
     # --- accounts ----------------------------------------------------------------------------------------------------
 
-    async def blocked_accounts(self, system: Client, streams: Sequence[StreamRecord]) -> tuple[str, ...]:
-        """Return the accounts with data of which there is no user, and no way to make one."""
+    async def blocked_accounts(self, system: Client, streams: Sequence[StreamRecord]) -> dict[str, str]:
+        """Return the accounts with data of which there is no user, and why none can be made."""
         accounts = dict.fromkeys(each.account for each in with_own_data(streams))
-        return tuple([each for each in accounts if not await self.logins.can_enter(system, each)])
+        return {each: why for each in accounts if (why := await self.logins.obstacle(system, each))}
+
+    async def _account_files(self, account: str) -> list[bytes]:
+        """Read the JWT of an account on each node: one that does not run can have the newest."""
+        return [await each.shell.read(f"{each.before.accounts}/{account}.jwt") or b"" for each in self.nodes]
 
     async def enter_accounts(self) -> None:
         """Log in to every account once, before anything stops. Raises ``JoinFailed`` where a server refuses."""
@@ -290,7 +313,6 @@ class Site:
 
         async def one(account: str, own: list[StreamRecord]) -> None:
             async with turns:
-                # a temporary user expires
                 for part in (own[start : start + _PART] for start in range(0, len(own), _PART)):
                     if (login := await self.logins.log_in(system, account, servers)) is None:
                         if skipped is None:

@@ -16,7 +16,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.formats.nats.join_config import without_tag
-from symphony_doctor.remedies.adoption import StreamRecord, read_streams
+from symphony_doctor.remedies.adoption import StreamRecord
 from symphony_doctor.remedies.join_configuration import NATS, PlannedNode
 from symphony_doctor.remedies.join_memory import stream_info
 from symphony_doctor.remedies.join_record import Phase
@@ -142,7 +142,7 @@ class Join:
             # after an interruption they are held, or only in their backups
             await site.bring_back(system, 1)
             before = digests(await read_metafiles(primary.shell, primary.before.store, is_running=True))
-            found = {each.key: each for each in await read_streams(system, site.server_name)}
+            found = {each.key: each for each in await site.streams(system, (site.server_name,))}
             # what was in memory before an interruption is created again
             ended = [each for each in record.streams if not each.is_file and each.key not in found and record.saved]
             record.streams = tuple(_on(primary.name, each) for each in (*found.values(), *ended))
@@ -166,8 +166,11 @@ class Join:
     async def _start_cluster(self) -> None:
         """Start all nodes, and see that their meta group knows the streams."""
         site, carried = self.site, set(self.record.carried)
-        await site.start(site.nodes)
+        await site.start((site.primary,))
         async with site.system() as system:
+            # the others wait for the primary: without it they would be a cluster whose streams are all offline
+            await site.streams(system, (site.primary.name,))
+            await site.start(site.others)
             await site.members(system)
             sample = [each for each in self.record.streams if each.is_file and each.key not in carried][:_SAMPLE]
             known = []

@@ -10,8 +10,9 @@ from typing import Final
 from nats.aio.client import Client
 
 from symphony_doctor.model.action import RepairFailed
+from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.remedies import scaling
-from symphony_doctor.remedies.adoption import StreamRecord, ask_jetstream, read_all_streams, read_state, read_streams
+from symphony_doctor.remedies.adoption import StreamRecord, ask_jetstream, read_state, read_streams
 from symphony_doctor.remedies.join_memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.remedies.join_record import Phase
 from symphony_doctor.remedies.join_replicas import ReadRoom, ledger_of, present, recorded, vanished, without_room
@@ -42,7 +43,7 @@ async def _served(site: Site, system: Client) -> tuple[StreamRecord, ...]:
     """Return the streams of the nodes that respond."""
     names = [site.server_name, *(each.name for each in site.others)]
     states = await asyncio.gather(*(read_state(system, name) for name in names))
-    return await read_all_streams(system, [each.name for each in states if each is not None])
+    return await site.streams(system, [each.name for each in states if each is not None])
 
 
 async def stop_unused_nodes(site: Site) -> bool:
@@ -96,9 +97,9 @@ async def withdraw(site: Site, room: ReadRoom) -> None:
 async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
     """Leave one replica of each stream with data, on the primary, and record the streams."""
     name, count = site.primary.name, len(site.nodes)
-    every = await site.all_streams(system)
-    if blocked := await site.blocked_accounts(system, every):
-        raise JoinFailed(f"no credentials for account {blocked[0]}. Use --repair-creds FILE or --temporary-keys")
+    every = await site.streams(system)
+    for account, why in (await site.blocked_accounts(system, every)).items():
+        raise JoinFailed(f"no credentials for account {account}: {why}. Use --repair-creds FILE or --temporary-keys")
     streams = with_own_data(every)
     away = [each for each in streams if name not in each.copies]
     for (_, stream), reason in without_room(await room(), away, count).items():
@@ -112,9 +113,10 @@ async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
 
         async def spread(stream: StreamRecord) -> None:
             async with turns:
-                await scaling.finish(ledger.account, stream.name)
                 if name not in stream.copies:
                     await scaling.scale(ledger.account, stream.name, count)
+                elif mark := mark_of(stream.config):
+                    await scaling.scale(ledger.account, stream.name, mark.replicas)
                 await _follow_stream(client, stream)
                 if not await scaling.lead(ledger.account, name, stream.name):
                     raise RepairFailed(f"{name} does not become the leader of stream {stream.name}")
@@ -139,7 +141,7 @@ async def _moved(site: Site, system: Client, keys: Collection[tuple[str, str]]) 
     """Wait until only the primary has these streams and their consumers, and return all streams."""
     name, until = site.primary.name, time.monotonic() + _MOVED
     while True:
-        every = await site.all_streams(system)
+        every = await site.streams(system)
         elsewhere = [each.name for each in every if each.key in keys and _holders(each) != {name}]
         if not elsewhere:
             return every

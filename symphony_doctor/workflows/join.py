@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 from pathlib import Path
 
@@ -15,7 +15,7 @@ from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.remedies.join_configuration import PlannedNode, plan_nodes, read_nodes
-from symphony_doctor.remedies.join_memory import NamedLoss
+from symphony_doctor.remedies.join_memory import NamedLoss, refilled
 from symphony_doctor.remedies.join_record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile, unfinished
 from symphony_doctor.remedies.join_replicas import ReadRoom
 from symphony_doctor.remedies.join_site import JoinAccess, JoinFailed, Site, Tell, with_own_data
@@ -43,7 +43,6 @@ from symphony_doctor.workflows.rules import load_rules
 _HEALTHY_WITHIN = 60.0
 _PAUSE = 2.0
 _SHOWN = 20
-_TOO_FEW = frozenset({"JS001", "JS018"})
 
 Agrees = Callable[[str, str], bool]
 """Asks a question. With a name, the question is a loss that the name confirms."""
@@ -110,6 +109,7 @@ async def _begin(request: JoinRequest, file: RecordFile, known: Secrets, tell: T
     await check_plan(plan, known)
     record = JoinRecord(request.mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams, version=VERSION)
     record.replaced, record.inherits = request.replaced, plan.inherits
+    record.refilled = tuple(each.key for each in plan.streams if each.refills)
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
     site = Site(plan.nodes, record, file, request.access, tell)
     if request.mode is Mode.DRY_RUN:
@@ -150,9 +150,10 @@ async def _is_blocked(site: Site) -> bool:
         blocked = await site.blocked_accounts(system, site.record.streams)
     if not blocked:
         return False
+    account, why = next(iter(blocked.items()))
     for line in wrapped(
-        f"No credentials for {len(blocked)} accounts with streams: {', '.join(blocked[:5])}. Use --repair-creds FILE "
-        "for each, or --temporary-keys."
+        f"No credentials for {len(blocked)} accounts with streams: {some(list(blocked))}. For {account}, {why}. "
+        f"Use --repair-creds FILE for each{'' if site.access.makes_keys else ', or --temporary-keys'}."
     ):
         site.tell(line)
     return True
@@ -193,9 +194,12 @@ async def _carry_out(request: JoinRequest, site: Site, known: Secrets) -> int:
         except asyncio.CancelledError:
             site.tell(_unfinished(record))
             raise
-    _must_have_all(site, "join")
     site.tell("")
-    for line in _summary(site, work.replication.limited):
+    for reason, names in work.replication.limited.items():
+        for line in wrapped(f"Too few replicas for {some(names)}: {reason}."):
+            site.tell(line)
+    _must_have_all(site, "join")
+    for line in _summary(site):
         site.tell(line)
     status = await _diagnose(_look(request, site), known, site.tell, is_whole=not work.replication.limited)
     return max(status, bool(work.replication.limited))
@@ -233,7 +237,7 @@ def _must_have_all(site: Site, change: str) -> None:
         raise JoinFailed(f"{len(record.lost)} streams or consumers differ from before the {change}.{saved}")
 
 
-def _summary(site: Site, limited: Mapping[str, Sequence[str]]) -> Iterable[str]:
+def _summary(site: Site) -> Iterable[str]:
     record = site.record
     streams = [each for each in with_own_data(record.streams) if each.name not in record.confirmed]
     messages = sum(each.messages for each in streams)
@@ -244,8 +248,6 @@ def _summary(site: Site, limited: Mapping[str, Sequence[str]]) -> Iterable[str]:
     )
     if record.confirmed:
         yield from wrapped(f"As confirmed, these streams lost messages or positions: {', '.join(record.confirmed)}")
-    for reason, names in limited.items():
-        yield from wrapped(f"Too few replicas: {some(names)}. {reason[:1].upper()}{reason[1:]}.")
     if record.saved:
         yield from wrapped(
             f"A copy of the old storage stays on {site.primary.name} until you remove it: {record.saved}"
@@ -255,12 +257,12 @@ def _summary(site: Site, limited: Mapping[str, Sequence[str]]) -> Iterable[str]:
 async def _diagnose(look: Request, known: Secrets, tell: Tell, *, is_whole: bool) -> int:
     """Report what the rules still find, as soon as nothing changes by itself any more."""
     loop = asyncio.get_running_loop()
-    until = loop.time() + _HEALTHY_WITHIN
+    # replicas that were left out do not come by themselves
+    until = loop.time() + (_HEALTHY_WITHIN if is_whole else 0)
     while True:
         report = diagnose(load_rules(()).checks, await observe(look, known))
         found = [each for each in report.findings if each.severity >= Severity.ERROR]
-        # replicas that were left out do not come by themselves
-        if all(each.code in _TOO_FEW and not is_whole for each in found) or loop.time() > until:
+        if not found or loop.time() > until:
             break
         await asyncio.sleep(_PAUSE)
     for each in found:
@@ -294,7 +296,7 @@ async def _write_only(plan: JoinPlan, work: Join, agrees: Agrees) -> int:
     if not plan.grows and await on_disk(site.primary):
         for line in wrapped(
             f"WARNING: do not start or restart these nodes yet. {first} has streams, and a cluster deletes streams "
-            "that it does not know. Run the same command without --config-only to start the nodes in a safe order."
+            "that it does not know. Run the same command without --config-only to keep them."
         ):
             tell(line)
     else:
@@ -315,6 +317,8 @@ async def _undo(
     question = f"Restore the old configuration of {len(request.shells)} nodes?"
     if record.phase not in REVERSIBLE:
         question = f"Move all streams to {first.name}, stop the other nodes, and restore the old configuration?"
+    if record.phase not in REVERSIBLE:
+        record.refilled = refilled(await observe(_look(request, site), known))
     losses = await losses_of_undo(site) if is_instance and record.phase is not Phase.WITHDRAWN else []
     for line in loss_lines(losses):
         tell(line)

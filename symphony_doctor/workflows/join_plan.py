@@ -20,6 +20,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.only_copies import lost_with
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.prediction import PossibleLoss, Prediction
 from symphony_doctor.model.quorum import quorum_of
@@ -28,7 +29,7 @@ from symphony_doctor.model.report import Report
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.remedies.adoption import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.remedies.join_configuration import NodeFiles, PlannedNode, plan_nodes, read_nodes
-from symphony_doctor.remedies.join_memory import NamedLoss, restart_losses
+from symphony_doctor.remedies.join_memory import NamedLoss, refilled, restart_losses, with_refills
 from symphony_doctor.remedies.join_replicas import without_room
 from symphony_doctor.remedies.join_site import JoinAccess, find_endpoint, with_own_data
 from symphony_doctor.remedies.node_shell import NodeShell
@@ -92,6 +93,7 @@ async def plan_join(
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size, inherits = 0, False
     cluster = await _look(nodes if state.leader else nodes[:1], access, known)
+    streams = with_refills(streams, refilled(cluster))
     if state.leader:
         _must_be_healthy(cluster, replaced)
     else:
@@ -116,8 +118,11 @@ async def plan_join(
 
 def _lost_with_nodes(cluster: Cluster, replaced: Sequence[str]) -> Iterator[NamedLoss]:
     """Yield what only the replaced nodes had. What is unknown is confirmed by the name of its node."""
-    for each in Prediction(cluster).last_copies(replaced):
-        yield NamedLoss(each.name, f"Replacing {', '.join(replaced)} loses {each.name}")
+    for each in lost_with(cluster, Operation.REMOVE, replaced) if replaced else ():
+        if isinstance(each, PossibleLoss):
+            yield NamedLoss(each.node, f"It is unknown whether {each.node} had the only copy of a stream or a consumer")
+        else:
+            yield NamedLoss(each.stream, f"Replacing {', '.join(replaced)} loses {each.words}")
 
 
 async def _future_room(

@@ -177,6 +177,44 @@ def test_the_last_node_of_a_cluster_gets_new_nodes(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        ('case "$2" in */node2) exit 1;; esac', "node2: cannot start the service"),
+        ('rm -rf "$2"/storage/jetstream/*/_js_ "$2"/storage/jetstream/*/streams/S0', "ignored the first state"),
+    ],
+    ids=["a node does not start", "servers delete streams"],
+)
+def test_a_cluster_that_does_not_come_up_is_undone(tmp_path: Path, fault: str, reason: str) -> None:
+    """The instance runs again without being asked, also with its stream in memory."""
+
+    async def scenario() -> None:
+        async with instance.running(tmp_path / "lab", accounts=1) as one:
+            async with one.lab.client("alice") as client:
+                await buckets.create_streams(client, [{**contents.configuration("TASKS", 1), "storage": "memory"}])
+                await contents.publish(client, "TASKS", 9)
+                await contents.acknowledge(client, "TASKS", 3)
+            one.before = await contents.record(one.lab)
+            config = (one.directory("node1") / "nats.config").read_bytes()
+            service = tmp_path / "service"
+            service.write_text(
+                f'if [ "$1" = start ] && grep -q "^cluster" "$2/nats.config"; then {fault}; fi\n'
+                f'exec {instance.PROGRAM} lab "$1" "$2" --dir {one.lab.root}\n'
+            )
+            options = ("--yes", "--service", f"sh {service} {{action}} {{directory}}")
+            done = await asyncio.to_thread(one.join, "node1", "node2", "node3", options=options)
+            said = " ".join(done.stderr.split())
+            assert (done.returncode, reason in said, "The join was undone" in said) == (1, True, True), done
+            assert (one.directory("node1") / "nats.config").read_bytes() == config
+            assert await one.complaints() == []
+            assert _temporary_keys(one, "node1") == []
+            async with one.lab.client("alice") as client:
+                await contents.publish(client, "TASKS", 1)
+                assert (await buckets.request(client, "STREAM.INFO.TASKS"))["state"]["messages"] == 10
+
+    asyncio.run(scenario())
+
+
 def _temporary_keys(one: Instance, node: str) -> list[str]:
     """Return the user accounts in whose JWT a signing key is left: the lab gives them none."""
     users = {each.key for each in one.lab.keys.users}
