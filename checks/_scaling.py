@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     Cluster,
     Command,
     Discard,
+    Need,
     Remedy,
     Risk,
     Shortage,
@@ -112,37 +113,53 @@ def _needed(verdict: Verdict) -> str:
     return "".join(f"{each.sentence}. " for each in needs)
 
 
-def _adding(code: str, cluster: Cluster, stream: Stream, verdict: Verdict, what: str, *steps: int) -> Remedy:
-    """Return a remedy that adds replicas, without its action."""
+def _safely(by_hand: Remedy, code: str, what: str, stream: Stream, verdict: Verdict) -> Remedy:
+    """Return a remedy that adds replicas, with the doctor's command where its own commands are not safe."""
     if _is_safe_by_hand(stream, verdict):
-        commands = tuple(scale(stream.account, stream.name, each, stream.config) for each in steps)
-        return Remedy(f"{what}, with credentials of account {account_words(cluster, stream.account)}", commands)
-    own = (Command(("symphony-doctor", "fix", "--select", code)),)
-    if needed := _needed(verdict):
-        return Remedy(f"Make room for the replicas first. {needed}{what} afterwards", own)
+        return by_hand
+    needed = _needed(verdict)
     why = "keeps its messages and settings" if verdict.fits else "first checks that the replicas fit"
-    return Remedy(f"{what} with the doctor, which {why}", own)
+    return replace(
+        by_hand,
+        title=f"Make room for the replicas first. {needed}{what} afterwards"
+        if needed
+        else f"{what} with the doctor, which {why}",
+        commands=(Command(("symphony-doctor", "fix", "--select", code)),),
+    )
 
 
 def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
     """Give a stream the replicas that the preflight was asked about."""
     replicas = verdict.change.replicas
-    return replace(
-        _adding("JS001", cluster, stream, verdict, f"Scale to {plural(replicas, 'replica')}", replicas),
-        action="stream.set-replicas",
-        parameters=(("account", stream.account), ("replicas", str(replicas)), ("stream", stream.name)),
+    what = f"Scale to {plural(replicas, 'replica')}"
+    by_hand = Remedy(
+        f"{what}, with credentials of account {account_words(cluster, stream.account)}",
+        (scale(stream.account, stream.name, replicas, stream.config),),
+        Risk.SAFE,
+        "stream.set-replicas",
+        (("account", stream.account), ("replicas", str(replicas)), ("stream", stream.name)),
     )
+    return _safely(by_hand, "JS001", what, stream, verdict)
 
 
 def add_missing_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
     """Scale a stream to the replicas that it has, and back: servers place replicas only if the number grows."""
     wanted = stream.config.num_replicas
     what = f"Scale to the replicas that exist, then back to {wanted}"
-    return replace(
-        _adding("JS018", cluster, stream, verdict, what, wanted - stream.unplaced, wanted),
-        action="stream.add-missing-replicas",
-        parameters=(("account", stream.account), ("stream", stream.name)),
+    by_hand = Remedy(
+        f"{what}, with credentials of account {account_words(cluster, stream.account)}",
+        tuple(scale(stream.account, stream.name, each, stream.config) for each in (wanted - stream.unplaced, wanted)),
+        Risk.SAFE,
+        "stream.add-missing-replicas",
+        (("account", stream.account), ("stream", stream.name)),
     )
+    account = cluster.account(stream.account)
+    tiers = {each.replicas for each in account.token.tiers} if account is not None else {0}
+    # on the way it counts against the tier of fewer replicas; without that tier, every write fails
+    if tiers and not tiers & {0, wanted - stream.unplaced}:
+        tier = f"Account {account_words(cluster, stream.account)} needs the tier R{wanted - stream.unplaced} in its JWT"
+        verdict = replace(verdict, needs=(*verdict.needs, Need(Shortage.TIER, stream.account, tier)))
+    return _safely(by_hand, "JS018", what, stream, verdict)
 
 
 def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
@@ -151,8 +168,10 @@ def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy
     what = f"Scale to {plural(replicas, 'replica')}"
     if needed := _needed(verdict):
         return Remedy(f"Raise the limits of the account first. {needed}{what} afterwards", ())
-    command = scale(stream.account, stream.name, replicas, stream.config)
-    return Remedy(f"{what}, with credentials of account {account_words(cluster, stream.account)}", (command,))
+    return Remedy(
+        f"{what}, with credentials of account {account_words(cluster, stream.account)}",
+        (scale(stream.account, stream.name, replicas, stream.config),),
+    )
 
 
 def resubmit(cluster: Cluster, stream: Stream) -> Remedy:

@@ -68,7 +68,7 @@ PROOFS: Mapping[str, str] = {
     "JS009 _accounts": "account-nearly-full",
     "JS009 edit": "reserved-memory",
     "JS010 resubmit": "config-split",
-    "JS011 set_replicas": "extra-replicas",
+    "JS011 fewer_replicas": "extra-replicas",
     "QU001 rescue": "two-machines-lost-for-good",
     "QU001 start": "quorum-lost",
     "QU002 restart": "hung-node",

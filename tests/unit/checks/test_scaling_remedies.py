@@ -48,6 +48,14 @@ def test_kv_edit_is_printed_only_if_it_keeps_the_settings(settings: dict[str, st
     assert remedy("KV_jobs", settings).lines == lines
 
 
+@pytest.mark.parametrize(("tiers", "is_printed"), [((3,), False), ((2, 3), True)])
+def test_a_replica_is_added_again_only_with_the_tier_between(tiers: tuple[int, ...], *, is_printed: bool) -> None:
+    state = stream_state("orders", USER, ("node1", "node2"))
+    cluster = plus(healthy(), replace(state, config=replace(state.config, num_replicas=3)))
+    (found,) = only("JS018", limited(cluster, *(Tier(each, -1, -1, -1, -1) for each in tiers))).remedies
+    assert (found.lines[0].startswith("nats "), "needs the tier R2" in found.title) == (is_printed, not is_printed)
+
+
 def test_the_doctor_scales_what_can_lose_messages_or_stop() -> None:
     assert remedy("events", {"retention": '"interest"'}).lines == OWN
     assert remedy("copy", {}, mirror="events").lines == OWN
