@@ -18,7 +18,7 @@ from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.formats.nats.join_config import without_tag
 from symphony_doctor.remedies.adoption import StreamRecord
 from symphony_doctor.remedies.join_configuration import NATS, PlannedNode
-from symphony_doctor.remedies.join_memory import stream_info
+from symphony_doctor.remedies.join_memory import create_again, stream_info
 from symphony_doctor.remedies.join_record import Phase
 from symphony_doctor.remedies.join_replicas import ReadRoom, Replication
 from symphony_doctor.remedies.join_site import JoinFailed, Site
@@ -53,6 +53,10 @@ class Join:
         site = self.site
         async with site.system() as system:
             await site.members(system)
+            if self.record.version == 1 and not self.record.grows:
+                # release 0.2.0 did not register the streams in memory
+                memory = [each for each in self.record.streams if not each.is_file]
+                await site.in_accounts(system, memory, _create_again, len(site.nodes), skipped=lambda _: None)
             differences = await self.replication.run(system)
             await site.remove_keys(system, len(site.nodes))
         self.record.lost += differences
@@ -283,6 +287,11 @@ class Join:
             packed = await self.site.primary.shell.run(script, source, what=f"read {source}")
             script = 'set -e; umask 077; mkdir -p -- "$1"; cd -- "$1"; tar -xf -; chown -R "$(stat -c %u:%g ..)" . || :'
             await node.shell.run(script, node.after.accounts, what=f"write {node.after.accounts}", data=packed)
+
+
+async def _create_again(client: Client, streams: Iterable[StreamRecord]) -> None:
+    for each in streams:
+        await create_again(client, each)
 
 
 def _on(server: str, stream: StreamRecord) -> StreamRecord:
