@@ -30,7 +30,8 @@ class Shortfall(Struct, frozen=True):
 class Group(Struct, frozen=True):
     """The replicas of a stream, by the names of their servers. ``size`` is what the quorum is counted from.
 
-    ``doubtful`` were behind in the only sample, and are current by the leader.
+    ``doubtful`` were behind in the only sample, and are current by the leader. For those that are
+    ``unseen`` there is only the leader's word: their servers were not asked.
     """
 
     size: int
@@ -38,6 +39,7 @@ class Group(Struct, frozen=True):
     in_sync: frozenset[str]
     doubtful: frozenset[str] = frozenset()
     behind: tuple[Shortfall, ...] = ()
+    unseen: frozenset[str] = frozenset()
 
 
 class ReplicaSync:
@@ -71,6 +73,7 @@ class ReplicaSync:
             in_sync=frozenset(following - lacking.keys()),
             doubtful=frozenset(following & lacking.keys() if before is None else ()),
             behind=tuple(Shortfall(name, count) for name, count in sorted(lacking.items())),
+            unseen=frozenset(followers.keys() - copies.keys() - self._complete),
         )
 
     def _lacking(

@@ -9,7 +9,7 @@ from msgspec import Struct
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.next_start import cannot_start
@@ -144,6 +144,11 @@ class _Streams:
         left, at_best = len(up & group.in_sync), len(up & (group.in_sync | group.doubtful))
         self.may_catch_up |= left < needed <= len(up)
         self.doubtful += not is_preview and left < needed <= at_best
+        # in memory, a replica fetches all messages again after every start, and is called current meanwhile
+        is_held = not stream.config.is_file and not group.members.isdisjoint(self._stopping)
+        if is_held and len(up & group.in_sync - group.unseen) < needed <= left:
+            what = f"without the system account, whether the replicas of memory stream {stream.name} are in sync"
+            self.possible_losses.append(PossibleLoss(self._nodes[0], Missing.of(Reason.UNKNOWN, detail=what)))
         self._add(stream, at_best, group.size, tuple(each for each in group.behind if each.server in up))
 
     def _add(self, stream: Stream, left: int, size: int, behind: tuple[Shortfall, ...] = ()) -> None:

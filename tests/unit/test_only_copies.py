@@ -185,6 +185,12 @@ def test_a_replica_that_its_leader_calls_current_may_still_load() -> None:
     assert lost(cluster, Operation.RESTART, "node3") == []
 
 
+def test_the_word_of_the_leader_is_not_enough_for_a_replica_in_memory() -> None:
+    cluster = changed(cache(1500), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS))
+    assert [node for node, why in stopping(cluster, ["node3"]).unknown if "CACHE" in why] == ["node3"]
+    assert stopping(cache(1500), ["node3"]).unknown == ()
+
+
 def test_the_last_whole_copy_in_memory_is_named() -> None:
     cluster = after(cache(1500, node2=300, node3=0), cache(1500, node2=900, node3=10))
     assert lost(cluster, Operation.RESTART, "node1") == ["CACHE"]
