@@ -25,6 +25,7 @@ from symphony_doctor.formats.position import NOT_JSON, FormatError
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.remedies.node_shell import NodeShell
+from symphony_doctor.safety.room import is_about_room
 from symphony_doctor.sources.task_group import TaskGroup
 
 NATS, SYMPHONY = "nats.config", "symphony.config"
@@ -166,7 +167,13 @@ def read_config(text: str, file: str) -> NatsConfig:
     except FormatError as error:
         raise InputError(f"cannot read {error}") from None
     flaw = Flaw("", "")
-    return nats_settings(parsed, file, lambda _: flaw, lambda _: flaw, lambda *_: ("", True))
+    return nats_settings(
+        parsed,
+        file,
+        lambda _: flaw,
+        lambda _: flaw,
+        lambda path, value, _: (value, False) if is_about_room(path) else ("", True),
+    )
 
 
 async def _hosts(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> list[str]:

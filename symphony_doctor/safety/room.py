@@ -22,6 +22,12 @@ _GLOBAL_ACCOUNT: Final = "$G"
 _MOST_DIGITS: Final = 19
 
 
+def is_about_room(path: tuple[str, ...]) -> bool:
+    """Tell whether ``NodeRoom.configured`` reads the value of a setting, so that it must not be masked."""
+    named = {("cluster", "name"), ("jetstream", "unique_tag"), ("jetstream", "limits", "max_ha_assets")}
+    return path[:1] == ("server_tags",) or path in named
+
+
 class Space(Struct, frozen=True):
     """One kind of storage of a server: its limit, what it stores, and the sum of ``max_bytes`` of its streams."""
 

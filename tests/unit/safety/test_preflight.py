@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.identity import Tier
+from symphony_doctor.remedies.join_configuration import read_config
 from symphony_doctor.safety.preflight import (
     AccountRoom,
     Change,
@@ -165,3 +166,22 @@ def test_creating_a_stream_again_counts_its_reservation_twice() -> None:
 def test_a_stream_is_read_from_the_api() -> None:
     config = {"name": "S", "storage": "memory", "max_bytes": -1, "placement": {"tags": ["ssd"]}}
     assert StreamUse.from_api("A", config, size=MB, nodes=["n1"]) == stream(is_file=False, tags=("ssd",))
+
+
+def test_a_future_node_is_read_from_its_configuration() -> None:
+    text = """
+    server_tags: [SSD, "az:1"]
+    cluster { name: prod }
+    jetstream { max_mem: 2MB, unique_tag: "az:", limits { max_ha_assets: 9 } }
+    """
+    found = NodeRoom.configured("n1", read_config(text, "nats.config"), free_disk=100 * MB, holds=[stream(max_bytes=5)])
+    assert found == NodeRoom(
+        name="n1",
+        file=Space(75 * MB, MB, 5),
+        memory=Space(2 * MB),
+        tags=("ssd", "az:1"),
+        unique_tag="az:",
+        free_disk=100 * MB,
+        cluster="prod",
+        max_ha_assets=9,
+    )
