@@ -61,3 +61,14 @@ def without_mark(config: Mapping[str, Any]) -> dict[str, Any]:
     held = {"retention": "interest"} if mark is not None and mark.is_held else {}
     metadata = {key: value for key, value in (config.get("metadata") or {}).items() if key != MARK}
     return {**config, **held, "metadata": metadata}
+
+
+def pinned(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the configuration with which a consumer keeps its one replica while its stream gets more."""
+    return {**config, "num_replicas": 1, "metadata": {**(config.get("metadata") or {}), MARK: "pinned"}}
+
+
+def unpinned(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the configuration that the owner of a consumer gave it."""
+    metadata = dict(config.get("metadata") or {})
+    return {**config, "num_replicas": 0, "metadata": metadata} if metadata.pop(MARK, None) else dict(config)

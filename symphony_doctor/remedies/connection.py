@@ -54,6 +54,11 @@ class Connection:
         self._seconds = seconds
         self._window = window
 
+    @property
+    def is_lost(self) -> bool:
+        """Tell whether the connection has ended for good."""
+        return self._client is not None and self._client.is_closed
+
     async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
         """Ask, and return the JSON object that is answered."""
         payload = b"" if body is None else json.dumps(body).encode()
@@ -100,12 +105,14 @@ class Connection:
         return await self.ask(subject, body)
 
     async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Wait for a condition; a question that is not answered is asked again."""
+        """Wait for a condition; a question that is not answered is asked again, unless the connection is lost."""
         end = time.monotonic() + seconds
         while True:
             with contextlib.suppress(RepairUncertain):
                 if await condition():
                     return True
+            if self.is_lost:
+                raise RepairUncertain("the connection was lost")
             if time.monotonic() >= end:
                 return False
             await asyncio.sleep(_POLL)

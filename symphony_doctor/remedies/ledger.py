@@ -57,8 +57,7 @@ _NO_STREAM: Final = 10059
 
 def subjects(stream: str) -> tuple[str, ...]:
     """Return the subjects that the record and the comparison of a stream publish to, repairs included."""
-    consumers = (f"$JS.API.CONSUMER.{verb}.{stream}.*" for verb in ("INFO", "LEADER.STEPDOWN"))
-    return (*scaling.subjects(stream), *consumers, ACCOUNT_INFO)
+    return (*scaling.subjects(stream), f"$JS.API.CONSUMER.LEADER.STEPDOWN.{stream}.*", ACCOUNT_INFO)
 
 
 class Servers(Struct, frozen=True):

@@ -6,10 +6,12 @@
 replicas are current. Call it again after an interruption, and it goes on; with nothing to do it sends one request.
 Streams can be scaled concurrently, ``AT_ONCE`` at a time. Compare them with the ledger afterwards.
 
-Two kinds of streams need more than one STREAM.UPDATE. They carry a mark in their metadata until all is done:
+Some streams need more than one STREAM.UPDATE. They carry a mark in their metadata until all is done:
 
 - nats-server 2.15 gives an interest stream its replicas before its consumers, and these drop what arrives in between.
   The stream has limits retention for that time.
+- On 2.11 to 2.14, a consumer that gets replicas together with its stream can elect an empty one. It is pinned to its
+  one replica, and scaled afterwards; an interest stream is held as above. The servers do not allow that for work queues.
 - A mirror or a stream with sources can stop following its origin. A change of its leader starts it again.
 
 STREAM.UPDATE resets what it is not given, so the whole configuration is read before each change.
@@ -23,10 +25,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
-from symphony_doctor.model.scaling_mark import Mark, mark_of, with_mark, without_mark
+from symphony_doctor.model.scaling_mark import Mark, mark_of, pinned, unpinned, with_mark, without_mark
 from symphony_doctor.remedies.connection import Requester, error_code, raise_if_refused
 from symphony_doctor.safety.ledger import followed, settings_changed, upstreams
-from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle
+from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, obstacle
 
 AT_ONCE: Final = 64
 """Streams that are scaled at the same time: most of the time goes by in elections. 128 are only a tenth faster."""
@@ -49,6 +51,7 @@ _STEP_DOWNS: Final = 3
 _NOT_READY: Final = frozenset({10004, 10008, 10009, 10118})
 """Errors of the JetStream API during an election (errors.json)."""
 
+_NO_CONSUMER: Final = frozenset({10014, 10149})
 _NO_PEERS: Final = frozenset({10005, 10023, 10039})
 """Errors that also occur while the servers of a new cluster find each other."""
 
@@ -58,7 +61,9 @@ Info = dict[str, Any]
 def subjects(stream: str) -> tuple[str, ...]:
     """Return the subjects that the scaling of a stream publishes to."""
     verbs = ("STREAM.INFO", "STREAM.UPDATE", "STREAM.LEADER.STEPDOWN", "CONSUMER.LIST")
-    return tuple(f"$JS.API.{verb}.{stream}" for verb in verbs)
+    return tuple(f"$JS.API.{verb}.{stream}" for verb in verbs) + tuple(
+        f"$JS.API.CONSUMER.{verb}.{stream}.*" for verb in ("INFO", "CREATE")
+    )
 
 
 async def scale(
@@ -102,11 +107,16 @@ async def scale(
         is_held=(left is not None and left.is_held) or (grows and needs_hold(config, _version(info))),
         upstreams=left.upstreams if left else len(followed(info)),
     )
+    pins = await _consumers_to_pin(account, info, mark) if grows and (lowest or members) == 1 else []
     has_origins = bool(config.get("mirror") or config.get("sources"))
-    is_marked = left is not None or lowest is not None or mark.is_held or has_origins
-    for number in (replicas,) if lowest is None else (lowest, replicas):
+    is_marked = any((left, lowest, mark.is_held, has_origins, pins))
+    # the mark comes before the pins: it is how a later run finds them
+    first = lowest or (1 if pins else None)
+    for number in (replicas,) if first is None else (first, replicas):
         wanted = {**without_mark(info["config"]), "num_replicas": number}
         try:
+            for each in pins if number > 1 else ():
+                await _update_consumer(account, stream, pinned(each["config"]))
             await _update(account, with_mark(wanted, mark) if is_marked else wanted, patience)
         except RepairFailed:
             await _release(account, stream)
@@ -232,6 +242,63 @@ async def _check_single_consumers(account: Requester, info: Info) -> None:
             )
 
 
+async def _consumers(account: Requester, stream: str) -> list[Info]:
+    """Return the consumers of clients; servers make and place those of mirrors by themselves."""
+    every = await list_all(account, f"$JS.API.CONSUMER.LIST.{stream}", "consumers")
+    return [each for each in every if not each["config"].get("direct")]
+
+
+async def _consumers_to_pin(account: Requester, info: Info, mark: Mark) -> list[Info]:
+    """Return the consumers that would get replicas together with their stream, where that is not safe."""
+    stream = info["config"]["name"]
+    if not needs_pins(_version(info)) or info["config"].get("retention") == "workqueue":
+        return []
+    every = await _consumers(account, stream) if info["state"].get("consumer_count") else []
+    named = [each for each in every if each["config"].get("durable_name") or each["config"].get("name")]
+    if mark.is_held and len(named) < len(every):
+        raise RepairRefused(
+            f"stream {stream} cannot be scaled safely while it has a consumer without a name. Stop its client first"
+        )
+    return [each for each in named if not each["config"].get("num_replicas")]
+
+
+async def _update_consumer(account: Requester, stream: str, config: Info) -> None:
+    """Change a consumer, unless its client has deleted it. Raises ``RepairFailed``."""
+    name = config.get("durable_name") or config["name"]
+    body = {"stream_name": stream, "config": config, "action": "update"}
+    answer: Info = {}
+
+    async def is_decided() -> bool:
+        nonlocal answer
+        answer = await account.change(f"$JS.API.CONSUMER.CREATE.{stream}.{name}", body)
+        return error_code(answer) not in _NOT_READY
+
+    if not await account.until(is_decided, _ELECTION):
+        raise RepairFailed(f"no server confirmed the update of consumer {name} of stream {stream}")
+    if error_code(answer) not in _NO_CONSUMER:
+        raise_if_refused(answer)
+
+
+async def _scale_consumers(account: Requester, info: Info, mark: Mark) -> None:
+    """Give pinned consumers their replicas, and all those of a held stream as many as it has."""
+    stream, replicas = info["config"]["name"], info["config"]["num_replicas"]
+    awaited = set()
+    for each in await _consumers(account, stream):
+        config = unpinned(each["config"])
+        if mark.is_held and config.get("num_replicas"):
+            config["num_replicas"] = replicas
+        if config != each["config"]:
+            await _update_consumer(account, stream, config)
+        if mark.is_held or config != each["config"]:
+            awaited.add(each["name"])
+
+    async def have_settled() -> bool:
+        return all(is_settled(each, replicas) for each in await _consumers(account, stream) if each["name"] in awaited)
+
+    if awaited and not await account.until(have_settled, SETTLE):
+        raise RepairFailed(f"not all consumers of stream {stream} have {replicas} current replicas after {SETTLE:g} s")
+
+
 async def _update(account: Requester, config: Info, patience: float) -> None:
     """Send a configuration until a server accepts or refuses it: the same one twice does no harm."""
     stream, patient_until = config["name"], time.monotonic() + patience
@@ -306,11 +373,13 @@ async def _follow(account: Requester, stream: str, expected: int) -> None:
 
 
 async def _release(account: Requester, stream: str) -> None:
-    """Remove the mark and restore the retention. The server applies that only when all consumers have their peers."""
+    """Remove the mark and restore the retention. From 2.15 on, a server first gives all consumers their peers."""
     info = await read_info(account, stream)
     mark = mark_of(info["config"])
     if mark is None:
         return
+    if needs_pins(_version(info)):
+        await _scale_consumers(account, info, mark)
     await _update(account, without_mark(info["config"]), 0.0)
     if mark.is_held:
         await _settle(account, info, count_members(info), is_fresh=False)

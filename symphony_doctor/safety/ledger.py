@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.scaling_mark import without_mark
+from symphony_doctor.model.scaling_mark import unpinned, without_mark
 
 _FOLLOWED: Final = 10.0
 """Seconds of silence after which a server itself takes an origin for stalled (stream.go, sourceHealthCheckInterval)."""
@@ -343,9 +343,10 @@ def _consumers(stream: StreamCopy, earlier: Reading, later: Reading, *, allows_d
         if allows_deletion and _is_new(before, leader):
             continue
         # a consumer has no more replicas than its stream, and as many where acknowledgements remove messages
-        configured = before.config.get("num_replicas", 0)
+        owned = unpinned(before.config)
+        configured = owned.get("num_replicas", 0)
         is_bound = configured and (configured > most or without_mark(stream.config).get("retention") != "limits")
-        expected = {**before.config, "num_replicas": leader.config.get("num_replicas")} if is_bound else before.config
+        expected = {**owned, "num_replicas": leader.config.get("num_replicas")} if is_bound else owned
         if changed := settings_changed(expected, leader.config):
             text = f"the configuration of {title} differs in {', '.join(changed)}"
             yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=before.name)

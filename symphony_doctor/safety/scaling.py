@@ -9,17 +9,33 @@ from typing import Any, Final
 _STAGED: Final = (2, 15)
 """From this version on, a stream gets its replicas before its consumers do, and stores how far it read its sources."""
 
+_HASTY: Final = (2, 11)
+"""From this version to the staged one, a consumer that is scaled with its stream can elect a new, empty replica.
+
+The old replica campaigns before the others exist. Only an update of the consumer itself keeps empty replicas out of
+the election (jetstream_cluster.go, ScaleUp).
+"""
+
 _NEARLY_FULL: Final = 0.8
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(int(each) for each in re.findall(r"[0-9]{1,6}", version)[:2])
 
 
 def is_staged(version: str) -> bool:
     """Tell whether a server version scales a stream first and its consumers later. An empty one is before 2.11."""
-    return tuple(int(each) for each in re.findall(r"[0-9]{1,6}", version)[:2]) >= _STAGED
+    return _numbers(version) >= _STAGED
+
+
+def needs_pins(version: str) -> bool:
+    """Tell whether the consumers of a stream must get their replicas by requests of their own."""
+    return _HASTY <= _numbers(version) < _STAGED
 
 
 def needs_hold(config: Mapping[str, Any], version: str) -> bool:
     """Tell whether new replicas would drop the messages that arrive before they have the consumers."""
-    return config.get("retention") == "interest" and is_staged(version)
+    return config.get("retention") == "interest" and _numbers(version) >= _HASTY
 
 
 def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) -> str:

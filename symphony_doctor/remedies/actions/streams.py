@@ -24,7 +24,7 @@ from symphony_doctor.remedies.actions._words import (
     running_nodes,
 )
 from symphony_doctor.remedies.connection import raise_if_refused
-from symphony_doctor.safety.scaling import is_staged, obstacle
+from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle
 
 _MOST_REPLICAS = 5
 
@@ -92,7 +92,7 @@ def _effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
         if reason := next(filter(None, (obstacle(config, numbers, each) for each in sorted(versions))), ""):
             return Refusal(reason)
     effects = []
-    if retention == "interest" and staged != {False}:
+    if any(needs_hold(config, each) for each in versions):
         effects.append("retention is limits until all replicas have the consumers, then interest again")
     if retention == "workqueue" and staged != {False}:
         effects.append("publishers and consumers can wait for about 20 s")
