@@ -116,6 +116,7 @@ from symphony_doctor.model.prediction import (
 )
 from symphony_doctor.model.quorum import Quorum, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.scaling_mark import Mark, mark_in
 from symphony_doctor.model.server import (
     ForeignServer,
     Greeting,
@@ -275,6 +276,7 @@ __all__ = [
     "LogKind",
     "LostClient",
     "Mapping",
+    "Mark",
     "MetaGroup",
     "MetaPeer",
     "MetaView",
@@ -352,6 +354,7 @@ __all__ = [
     "join_names",
     "keeps_name",
     "known",
+    "mark_in",
     "missing_certificates",
     "name_of_peer",
     "on_each",

@@ -73,6 +73,7 @@ JS018  members-missing          error     A running node is not a peer of the me
 JS019  meta-leader-unstable     warning   The meta group elects a new leader repeatedly
 JS020  store-not-mounted        error     A node stores its data on the wrong disk, because the disk for it is not mounted
 JS021  store-mount-temporary    warning   A node will start without its data after a reboot, because its disk is not in /etc/fstab
+JS022  scaling-unfinished       warning   The doctor began to change the replicas of a stream, and did not finish
 K8001  container-restarting     error     The container of a node does not start, restarts repeatedly, or ran out of memory
 K8002  volume-not-persistent    error     The JetStream store of a container is not on a persistent volume
 K8003  pods-on-one-machine      warning   So many pods are on one machine or in one zone that its loss stops the cluster
@@ -121,4 +122,4 @@ SV014  changes-not-applied      error     A server no longer applies changes to 
 UI001  ui-unhealthy             error     The UI port of an instance does not respond, or reports that the instance is degraded or not ready
 UI002  ui-origin-refused        warning   The nodes refuse browsers, because the address of the user interface is not allowed for WebSockets
 
-112 checks. Show one with: symphony-doctor checks explain CODE"""
+113 checks. Show one with: symphony-doctor checks explain CODE"""

@@ -10,7 +10,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any
 
 import msgspec
@@ -305,7 +305,7 @@ class Executor(Struct, frozen=True):
         async with AsyncExitStack() as stack:
             try:
                 client, guard = await self._open(stack, [each.step for each in batch], cluster)
-            except (RepairRefused, RepairFailed, DoctorError) as error:
+            except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
                 return [self._refused(each, str(error)) for each in batch]
             turns = asyncio.Semaphore(1 if client is None else AT_ONCE)
 
@@ -325,7 +325,13 @@ class Executor(Struct, frozen=True):
                 if is_proven
                 else (Outcome(each, Verdict.LEFT_OUT, _FAILS) for each in left)
             )
-            return results if guard is None else await self._audited(results, guard)
+            if guard is None:
+                return results
+            if client is not None and client.is_closed:
+                # what was sent before the connection ended may have been done
+                with suppress(RepairRefused, DoctorError):
+                    _, guard.ledger = await self._open_ledger(stack, [each.step for each in batch], cluster)
+            return await self._audited(results, guard)
 
     async def _open(
         self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
@@ -333,8 +339,13 @@ class Executor(Struct, frozen=True):
         """Log in for steps of one action and one account. Those that scale streams get a guard."""
         if not self.actions[steps[0].action].scales:
             return await self._log_in(stack, together(each.access for each in steps), cluster), None
-        key = steps[0]["account"]
-        access = together(Access(key, ledger.subjects(each["stream"])) for each in steps)
+        client, book = await self._open_ledger(stack, steps, cluster)
+        return client, ScalingGuard(book, steps[0]["account"], await ledger.read_full(book.account, book.servers))
+
+    async def _open_ledger(
+        self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
+    ) -> tuple[Client | None, ledger.Ledger]:
+        access = together(Access(each["account"], ledger.subjects(each["stream"])) for each in steps)
         client = await self._log_in(stack, access, cluster, _SCALING_LASTS)
         servers, system = None, system_account(cluster)
         if system is not None and self.reach.has_key(system, cluster):
@@ -342,8 +353,7 @@ class Executor(Struct, frozen=True):
             seconds = max(self.seconds, _ALL_STREAMS)
             servers = ledger.Servers(Connection(user, seconds, seconds), sum(node.is_up for node in cluster.nodes))
         account = Connection(client, self.seconds)
-        book = ledger.Ledger(account, servers, allows_deletion=True, tell=self.tell, seconds=self.settle)
-        return client, ScalingGuard(book, key, await ledger.read_full(account, servers))
+        return client, ledger.Ledger(account, servers, allows_deletion=True, tell=self.tell, seconds=self.settle)
 
     async def _audited(self, results: Sequence[_Made | Outcome], guard: ScalingGuard) -> list[_Made | Outcome]:
         """Compare the streams of all steps that changed something, and roll back where that removes a difference."""
@@ -427,7 +437,7 @@ class Executor(Struct, frozen=True):
         if self.reach.has_key(access.account, cluster) or not self.reach.can_make_key(access.account, cluster):
             login = await log_in(access, self.reach, cluster, time.time(), lifetime)
         else:
-            login = await stack.enter_async_context(self.keys.log_in(access, cluster, endpoints))
+            login = await stack.enter_async_context(self.keys.log_in(access, cluster, endpoints, lifetime))
         return await stack.enter_async_context(connect(endpoints, login, self.seconds))
 
     @property

@@ -182,7 +182,7 @@ class Ledger(Struct, frozen=True):
             if full:
                 await asyncio.sleep(_USAGE)
                 full = newly_full(record, await read_full(self.account, self.servers))
-        except RepairFailed as error:
+        except (RepairFailed, RepairUncertain) as error:
             full = [Difference(Kind.UNKNOWN, "", str(error))]
         return [*found, *full]
 

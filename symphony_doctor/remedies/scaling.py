@@ -10,8 +10,9 @@ Some streams need more than one STREAM.UPDATE. They carry a mark in their metada
 
 - nats-server 2.15 gives an interest stream its replicas before its consumers, and these drop what arrives in between.
   The stream has limits retention for that time.
-- On 2.11 to 2.14, a consumer that gets replicas together with its stream can elect an empty one. It is pinned to its
-  one replica, and scaled afterwards; an interest stream is held as above. The servers do not allow that for work queues.
+- Before 2.15, new replicas that are a majority can elect one of themselves, which is empty. From 2.12 on that concerns
+  only consumers: they are pinned to their one replica and scaled afterwards, and an interest stream is held as above.
+  Work queues, and all streams of older servers, get their replicas one at a time.
 - A mirror or a stream with sources can stop following its origin. A change of its leader starts it again.
 
 STREAM.UPDATE resets what it is not given, so the whole configuration is read before each change.
@@ -28,7 +29,7 @@ from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUnce
 from symphony_doctor.model.scaling_mark import Mark, mark_of, pinned, unpinned, with_mark, without_mark
 from symphony_doctor.remedies.connection import Requester, error_code, raise_if_refused
 from symphony_doctor.safety.ledger import followed, settings_changed, upstreams
-from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, obstacle
+from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, obstacle, stages
 
 AT_ONCE: Final = 64
 """Streams that are scaled at the same time: most of the time goes by in elections. 128 are only a tenth faster."""
@@ -51,6 +52,7 @@ _STEP_DOWNS: Final = 3
 _NOT_READY: Final = frozenset({10004, 10008, 10009, 10118})
 """Errors of the JetStream API during an election (errors.json)."""
 
+_NO_TIER: Final = 10120
 _NO_CONSUMER: Final = frozenset({10014, 10149})
 _NO_PEERS: Final = frozenset({10005, 10023, 10039})
 """Errors that also occur while the servers of a new cluster find each other."""
@@ -107,25 +109,40 @@ async def scale(
         is_held=(left is not None and left.is_held) or (grows and needs_hold(config, _version(info))),
         upstreams=left.upstreams if left else len(followed(info)),
     )
-    pins = await _consumers_to_pin(account, info, mark) if grows and (lowest or members) == 1 else []
-    has_origins = bool(config.get("mirror") or config.get("sources"))
-    is_marked = any((left, lowest, mark.is_held, has_origins, pins))
+    await _resize(account, info, mark, lowest, patience)
+
+
+async def _resize(account: Requester, info: Info, mark: Mark, lowest: int | None, patience: float) -> None:
+    """Send the updates that reach a mark, through the ``lowest`` number of replicas if there is one."""
+    stream, replicas = info["config"]["name"], mark.replicas
+    pins = await _consumers_to_pin(account, info, mark) if (lowest or count_members(info)) == 1 < replicas else []
+    # servers take replicas from consumers with those of their stream, and do not give them back
+    lowered = [each["config"] for each in await _consumers(account, stream)] if lowest else []
+    has_origins = bool(info["config"].get("mirror") or info["config"].get("sources"))
+    between = stages(info["config"], info["state"], _version(info), lowest or count_members(info), replicas)
+    is_marked = any((mark_of(info["config"]), lowest, mark.is_held, has_origins, pins, between))
     # the mark comes before the pins: it is how a later run finds them
-    first = lowest or (1 if pins else None)
-    for number in (replicas,) if first is None else (first, replicas):
+    for number in filter(None, (lowest or (1 if pins else None), *between, replicas)):
         wanted = {**without_mark(info["config"]), "num_replicas": number}
         try:
             for each in pins if number > 1 else ():
                 await _update_consumer(account, stream, pinned(each["config"]))
-            await _update(account, with_mark(wanted, mark) if is_marked else wanted, patience)
+            answer = await _update(account, with_mark(wanted, mark) if is_marked else wanted, patience)
+            # an account with tiers may have none for a number in between
+            if number in between and error_code(answer) == _NO_TIER:
+                continue
+            raise_if_refused(answer)
         except RepairFailed:
             await _release(account, stream)
             raise
         info = await _settle(account, info, number, is_fresh=False)
-    if has_origins:
-        await _follow(account, stream, mark.upstreams)
+        if number in between:
+            await _settle_consumers(account, info)
+    for each in lowered:
+        if (lowest or 1) < each.get("num_replicas", 0) <= replicas:
+            await _update_consumer(account, stream, each)
     if is_marked:
-        await _release(account, stream)
+        await _release(account, stream, follows=has_origins)
 
 
 async def finish(account: Requester, stream: str) -> bool:
@@ -282,25 +299,33 @@ async def _update_consumer(account: Requester, stream: str, config: Info) -> Non
 async def _scale_consumers(account: Requester, info: Info, mark: Mark) -> None:
     """Give pinned consumers their replicas, and all those of a held stream as many as it has."""
     stream, replicas = info["config"]["name"], info["config"]["num_replicas"]
-    awaited = set()
     for each in await _consumers(account, stream):
         config = unpinned(each["config"])
         if mark.is_held and config.get("num_replicas"):
             config["num_replicas"] = replicas
         if config != each["config"]:
             await _update_consumer(account, stream, config)
-        if mark.is_held or config != each["config"]:
-            awaited.add(each["name"])
+    await _settle_consumers(account, info)
+
+
+async def _settle_consumers(account: Requester, info: Info) -> None:
+    """Wait until each consumer of a stream has a leader, and all its replicas are current."""
+    stream, replicas = info["config"]["name"], info["config"]["num_replicas"]
+
+    def expected(consumer: Info) -> int:
+        config = consumer["config"]
+        # a consumer without a durable name may have one replica, whatever its stream has
+        return int(config.get("num_replicas") or (replicas if config.get("durable_name") else count_members(consumer)))
 
     async def have_settled() -> bool:
-        return all(is_settled(each, replicas) for each in await _consumers(account, stream) if each["name"] in awaited)
+        return all(is_settled(each, expected(each)) for each in await _consumers(account, stream))
 
-    if awaited and not await account.until(have_settled, SETTLE):
-        raise RepairFailed(f"not all consumers of stream {stream} have {replicas} current replicas after {SETTLE:g} s")
+    if not await account.until(have_settled, SETTLE):
+        raise RepairFailed(f"not all replicas of the consumers of stream {stream} are current after {SETTLE:g} s")
 
 
-async def _update(account: Requester, config: Info, patience: float) -> None:
-    """Send a configuration until a server accepts or refuses it: the same one twice does no harm."""
+async def _update(account: Requester, config: Info, patience: float) -> Info:
+    """Send a configuration until a server accepts or refuses it, and return its response. Twice does no harm."""
     stream, patient_until = config["name"], time.monotonic() + patience
     answer: Info = {}
 
@@ -317,7 +342,7 @@ async def _update(account: Requester, config: Info, patience: float) -> None:
 
     if not await account.until(is_decided, _ELECTION + patience):
         raise RepairUncertain(f"no server confirmed the update of stream {stream}")
-    raise_if_refused(answer)
+    return answer
 
 
 async def _settle(
@@ -372,14 +397,17 @@ async def _follow(account: Requester, stream: str, expected: int) -> None:
     raise RepairFailed(f"stream {stream} does not follow its origin, also after {_STEP_DOWNS} changes of its leader")
 
 
-async def _release(account: Requester, stream: str) -> None:
-    """Remove the mark and restore the retention. From 2.15 on, a server first gives all consumers their peers."""
+async def _release(account: Requester, stream: str, *, follows: bool = False) -> None:
+    """Remove the mark and restore the retention, once the stream ``follows`` its origins if it has to."""
     info = await read_info(account, stream)
     mark = mark_of(info["config"])
-    if mark is None:
-        return
-    if needs_pins(_version(info)):
+    # later servers give all consumers their peers by themselves, before the retention takes effect
+    if mark is not None and needs_pins(_version(info)):
         await _scale_consumers(account, info, mark)
-    await _update(account, without_mark(info["config"]), 0.0)
-    if mark.is_held:
-        await _settle(account, info, count_members(info), is_fresh=False)
+    if follows:
+        await _follow(account, stream, mark.upstreams if mark else 0)
+    if mark is not None:
+        info = await read_info(account, stream)
+        raise_if_refused(await _update(account, without_mark(info["config"]), 0.0))
+        if mark.is_held:
+            await _settle(account, info, count_members(info), is_fresh=False)

@@ -33,7 +33,7 @@ class ScalingGuard:
     """Guards streams of the account with the public key ``account``. ``full`` are the limits reached already."""
 
     def __init__(self, ledger: Ledger, account: str, full: tuple[str, ...]) -> None:
-        self._ledger = ledger
+        self.ledger = ledger
         self._empty = Record(account, (), full)
         self._before: dict[str, StreamCopy] = {}
         self._replicas: dict[str, int] = {}
@@ -43,15 +43,15 @@ class ScalingGuard:
 
         Raises ``RepairRefused`` where it would lose a copy that may have more than the one that stays.
         """
-        account = self._ledger.account
+        account = self.ledger.account
         before = await record_stream(account, await scaling.read_info(account, stream, _AGREE))
         if replicas < len(before.members):
-            if self._ledger.servers is None:
+            if self.ledger.servers is None:
                 raise RepairRefused(
                     "replicas are removed only after they were compared with the leader. Use --creds with "
                     "system-account credentials"
                 )
-            for each in await replace(self._ledger, seconds=_AGREE).compare(self._record_of([before]), {}):
+            for each in await replace(self.ledger, seconds=_AGREE).compare(self._record_of([before]), {}):
                 if each.leader_lacks or (each.server and each.kind is Kind.UNKNOWN):
                     raise RepairRefused(f"{each.text}. Only the leader's copy is sure to stay")
         self._before[stream], self._replicas[stream] = before, replicas
@@ -66,7 +66,7 @@ class ScalingGuard:
         changed = [self._before[name] for name in streams if name not in failed or await self._has_changed(name)]
         if not changed:
             return {}
-        found = await self._ledger.verify(self._record_of(changed), self._replicas)
+        found = await self.ledger.verify(self._record_of(changed), self._replicas)
         audits = {each.name: self._audit_of(_concerning(found, each.name)) for each in changed}
         if found and rolls_back:
             turns = asyncio.Semaphore(scaling.AT_ONCE)
@@ -77,7 +77,7 @@ class ScalingGuard:
 
             results = await asyncio.gather(*map(one, changed))
             back = [each for each, is_back in zip(changed, results, strict=True) if is_back]
-            left = await self._ledger.compare(self._record_of(back), {}) if back else []
+            left = await self.ledger.compare(self._record_of(back), {}) if back else []
             for each in back:
                 cause, had = audits[each.name].words, each.config["num_replicas"]
                 words = f"{cause}; the stream has {had} replica{'s' if had != 1 else ''} again"
@@ -94,14 +94,14 @@ class ScalingGuard:
         if differences:
             texts = tuple(each.text for each in differences)
             return Audit("; ".join(texts[:_MOST_SHOWN]), texts)
-        if self._ledger.servers is None:
+        if self.ledger.servers is None:
             return Audit("only its leader was compared: the others need system-account credentials")
         return Audit("messages and consumers were compared on each")
 
     async def _has_changed(self, stream: str) -> bool:
         before = self._before[stream]
-        with suppress(RepairFailed):
-            info = await scaling.read_info(self._ledger.account, stream, _AGREE)
+        with suppress(RepairFailed, RepairUncertain):
+            info = await scaling.read_info(self.ledger.account, stream, _AGREE)
             now = info["config"]["num_replicas"], scaling.count_members(info), mark_of(info["config"])
             return now != (before.config["num_replicas"], len(before.members), mark_of(before.config))
         return True
@@ -112,12 +112,12 @@ class ScalingGuard:
         if had >= self._replicas[before.name] or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
             return False
         try:
-            is_whole = kinds == {Kind.FULL} and self._ledger.servers is not None
-            if not is_whole and not await self._ledger.hand_over(self._empty, before, self._replicas, found):
+            is_whole = kinds == {Kind.FULL} and self.ledger.servers is not None
+            if not is_whole and not await self.ledger.hand_over(self._empty, before, self._replicas, found):
                 return False
-            await scaling.scale(self._ledger.account, before.name, had)
+            await scaling.scale(self.ledger.account, before.name, had)
         except (RepairFailed, RepairRefused, RepairUncertain) as error:
-            self._ledger.tell(f"stream {before.name} was not rolled back: {error}")
+            self.ledger.tell(f"stream {before.name} was not rolled back: {error}")
             return False
         return True
 

@@ -16,7 +16,7 @@ from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import system_account, trusted_signers
 from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.access import RepairAccess, log_in, missing_credentials
+from symphony_doctor.remedies.access import LIFETIME, RepairAccess, log_in, missing_credentials
 from symphony_doctor.remedies.account_logins import AccountLogins
 from symphony_doctor.remedies.journal import Entry, Journal, last_of_each
 from symphony_doctor.remedies.resolvers import SUBJECTS
@@ -40,7 +40,7 @@ class TemporaryKeys(Struct, frozen=True):
 
     @asynccontextmanager
     async def log_in(
-        self, access: Access, cluster: Cluster, endpoints: Iterable[Endpoint]
+        self, access: Access, cluster: Cluster, endpoints: Iterable[Endpoint], lifetime: float = LIFETIME
     ) -> AsyncIterator[Credentials]:
         """Return a user of an account, whose JWT has a temporary signing key until the end of the block."""
         every, servers = list(endpoints), sum(node.is_up for node in cluster.nodes)
@@ -50,8 +50,8 @@ class TemporaryKeys(Struct, frozen=True):
             self._write(journals.ADDED, account, public)
             added.append(public)
 
-        logins = await self._logins(cluster, note)
-        async with connect(every, await self._system(cluster), self.seconds) as system:
+        logins = await self._logins(cluster, note, lifetime)
+        async with connect(every, await self._system(cluster, lifetime), self.seconds) as system:
             try:
                 try:
                     login = await logins.log_in(system, access.account, servers, access.publish)
@@ -106,15 +106,19 @@ class TemporaryKeys(Struct, frozen=True):
                 f"account {account} still has the temporary signing key {public}: {why}. The next repair removes it"
             )
 
-    async def _system(self, cluster: Cluster) -> Credentials:
-        return await log_in(Access(system_account(cluster) or "", SUBJECTS), self.reach, cluster, time.time())
+    async def _system(self, cluster: Cluster, lifetime: float = LIFETIME) -> Credentials:
+        return await log_in(Access(system_account(cluster) or "", SUBJECTS), self.reach, cluster, time.time(), lifetime)
 
-    async def _logins(self, cluster: Cluster, note: Callable[[str, str], None]) -> AccountLogins:
+    async def _logins(
+        self, cluster: Cluster, note: Callable[[str, str], None], lifetime: float = LIFETIME
+    ) -> AccountLogins:
         holders = self.reach.holders(trusted_signers(cluster), cluster)
         texts = [await self.reach.symphony_config(node.name) or b"" for node, _ in holders]
         # a running server reads its file for every request
         files = partial(self.reach.account_files, nodes=[node for node in cluster.nodes if not node.is_up])
-        return AccountLogins({}, b"\n".join(texts).decode("utf-8", "replace"), makes_keys=True, note=note, files=files)
+        return AccountLogins(
+            {}, b"\n".join(texts).decode("utf-8", "replace"), makes_keys=True, note=note, lifetime=lifetime, files=files
+        )
 
     def _write(self, phase: str, account: str, public: str) -> None:
         self.journal.append(

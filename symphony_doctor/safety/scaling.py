@@ -9,11 +9,10 @@ from typing import Any, Final
 _STAGED: Final = (2, 15)
 """From this version on, a stream gets its replicas before its consumers do, and stores how far it read its sources."""
 
-_HASTY: Final = (2, 11)
-"""From this version to the staged one, a consumer that is scaled with its stream can elect a new, empty replica.
+_GUARDED: Final = (2, 12)
+"""From this version on, empty replicas stay out of the election when a stream or a consumer is scaled (ScaleUp).
 
-The old replica campaigns before the others exist. Only an update of the consumer itself keeps empty replicas out of
-the election (jetstream_cluster.go, ScaleUp).
+That does not hold for a consumer that is scaled together with its stream, until the staged version.
 """
 
 _NEARLY_FULL: Final = 0.8
@@ -30,12 +29,25 @@ def is_staged(version: str) -> bool:
 
 def needs_pins(version: str) -> bool:
     """Tell whether the consumers of a stream must get their replicas by requests of their own."""
-    return _HASTY <= _numbers(version) < _STAGED
+    return _GUARDED <= _numbers(version) < _STAGED
 
 
 def needs_hold(config: Mapping[str, Any], version: str) -> bool:
     """Tell whether new replicas would drop the messages that arrive before they have the consumers."""
-    return config.get("retention") == "interest" and _numbers(version) >= _HASTY
+    return config.get("retention") == "interest" and _numbers(version) >= _GUARDED
+
+
+def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, had: int, wanted: int) -> list[int]:
+    """Return the numbers of replicas on the way from one to another, without both.
+
+    Where empty replicas can vote, they must never be a majority: they would elect one of themselves.
+    """
+    if _numbers(version) >= _GUARDED:
+        # the consumers of a work queue cannot be scaled apart from it
+        is_exposed = needs_pins(version) and config.get("retention") == "workqueue" and state.get("consumer_count")
+    else:
+        is_exposed = state["last_seq"] or state.get("consumer_count")
+    return [each for each in (2, 3) if had < each < wanted] if is_exposed else []
 
 
 def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) -> str:

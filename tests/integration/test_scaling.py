@@ -18,9 +18,10 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.remedies.connection import Connection
 from symphony_doctor.remedies.ledger import Ledger, Servers, take_record
-from symphony_doctor.remedies.scaling import scale
-from symphony_doctor.safety.ledger import Record
+from symphony_doctor.remedies.scaling import is_settled, scale
+from symphony_doctor.safety.ledger import Kind, Record
 
+from .fixing import Repairer, stream_config
 from .servers import MIDDLE, NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
@@ -144,5 +145,102 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
                 record = await take_record(account, key, names)
                 await asyncio.gather(*(scale(account, name, 1) for name in names))
                 assert await ledger.verify(record, dict.fromkeys(names, 1)) == []
+
+    asyncio.run(run())
+
+
+class Killed(BaseException):
+    """The end of the doctor."""
+
+
+class Dying(Connection):
+    """Ends right after its n-th change."""
+
+    def __init__(self, client: Client, changes: int) -> None:
+        super().__init__(client)
+        self._left = changes
+
+    async def change(self, subject: str, body: object) -> dict[str, Any]:
+        answer = await super().change(subject, body)
+        self._left -= 1
+        if not self._left:
+            raise Killed
+        return answer
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_js022_fault_a_scaling_is_killed_after_each_request(version: str, start: Callable[..., Lab]) -> None:
+    """The next repair finishes each, and one call undoes its whole plan."""
+    lab = start(server=server_of(version))
+    doctor = Repairer(lab)
+    kinds: dict[str, dict[str, Any]] = {"HELD": {"retention": "interest"}, "MIRROR": {"mirror": {"name": "ORDERS"}}}
+    killed = {f"{kind}{at}": (at, config) for kind, config in kinds.items() for at in range(1, 5)}
+
+    async def interrupt(client: Client, name: str, at: int) -> None:
+        with suppress(Killed):
+            await scale(Dying(client, at), name, 3)
+
+    async def prepare() -> Record:
+        async with lab.client("alice") as client:
+            for name in ("ORDERS", "OTHER"):
+                await create(client, name)
+            await buckets.put(client, "ORDERS.1", b"x")
+            for name, (_, config) in killed.items():
+                await create(client, name, **config)
+                await consumer(client, name, "reader")
+                if name.startswith("HELD"):
+                    await buckets.put(client, f"{name}.1", b"x")
+                    await buckets.put(client, f"{name}.2", b"x")
+                await acknowledge(client, name, "reader", 1)
+            record = await take_record(Connection(client), await key_of(client), killed)
+            await asyncio.gather(*(interrupt(client, name, at) for name, (at, _) in killed.items()))
+            await control.until(lambda: unsettled(client), within=60)
+            return record
+
+    async def unsettled(client: Client) -> str | None:
+        infos = [await buckets.request(client, f"STREAM.INFO.{name}") for name in killed]
+        return next(
+            (each["config"]["name"] for each in infos if not is_settled(each, each["config"]["num_replicas"])), None
+        )
+
+    async def compare(record: Record) -> None:
+        async with lab.client("alice") as client, lab.system_client() as system:
+            ledger = Ledger(Connection(client), Servers(Connection(system), 3))
+            assert await ledger.compare(record, dict.fromkeys(killed, 3)) == []
+
+    record = asyncio.run(prepare())
+    assert "JS022" in doctor.roots()
+    done = doctor.fix("--yes", *doctor.creds("alice"))
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "Finish the scaling of stream MIRROR1" in done.stdout
+    asyncio.run(compare(record))
+    assert stream_config(lab, "alice", "HELD1")["retention"] == "interest"
+
+    undone = doctor.undo(*doctor.creds("alice"))
+    assert undone.returncode == 0, undone.stdout + undone.stderr
+    assert [stream_config(lab, "alice", name)["num_replicas"] for name in ("ORDERS", "OTHER")] == [1, 1]
+
+
+@pytest.mark.thorough
+def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(start: Callable[..., Lab]) -> None:
+    """An interest stream is scaled by a bare request, while a client publishes."""
+    lab = start()
+
+    async def run() -> None:
+        async with lab.client("alice") as client, lab.system_client() as system:
+            account, key = Connection(client), await key_of(client)
+            await fill(client)
+            record = await take_record(account, key, ["EVENTS"])
+            async with writing(client) as acknowledged:
+                await buckets.request(client, "STREAM.UPDATE.EVENTS", {**record.streams[0].config, "num_replicas": 3})
+                await scale(account, "EVENTS", 3)
+            ledger = Ledger(account, Servers(Connection(system), 3), seconds=3.0)
+            found = await ledger.compare(record, {"EVENTS": 3})
+            if not found:
+                await until_whole(system, key, "EVENTS", acknowledged["EVENTS"][-1], 5)
+                pytest.skip("the server did not drop a message this time")
+            assert Kind.MESSAGES in {each.kind for each in found}
+            await ledger.verify(record, {"EVENTS": 3})
+            await until_whole(system, key, "EVENTS", acknowledged["EVENTS"][-1], 5)
 
     asyncio.run(run())

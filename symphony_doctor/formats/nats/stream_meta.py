@@ -16,6 +16,7 @@ from symphony_doctor.formats import json_places
 from symphony_doctor.formats.position import NOT_JSON, FormatError, Position
 from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.model.jetstream import OWN_NAME, own_name
+from symphony_doctor.model.scaling_mark import MARK, mark_of
 
 Storage = Literal["file", "memory"]
 Fingerprint: TypeAlias = Callable[[str], str]
@@ -106,11 +107,11 @@ write there what they like."""
 
 
 def masked_text(value: object, fingerprint: Fingerprint, names: tuple[str, ...] = ()) -> object:
-    """Return metadata or a description with every value masked, but for what the server wrote itself."""
+    """Return metadata or a description with every value masked, but for what the server or the doctor wrote."""
     if isinstance(value, dict):
         return {
-            key if key.startswith(_OWN) else harmless.shown_key(key, fingerprint): (
-                part if key.startswith(_OWN) else masked_text(part, fingerprint, (*names, key))
+            key if _is_own(key, part) else harmless.shown_key(key, fingerprint): (
+                part if _is_own(key, part) else masked_text(part, fingerprint, (*names, key))
             )
             for key, part in value.items()
         }
@@ -122,6 +123,10 @@ def masked_text(value: object, fingerprint: Fingerprint, names: tuple[str, ...] 
 
 _OWN: Final = "_nats."
 """What the keys of metadata begin with that the server writes."""
+
+
+def _is_own(key: str, value: object) -> bool:
+    return key.startswith(_OWN) or (key == MARK and mark_of({"metadata": {key: value}}) is not None)
 
 
 def _is_encrypted(raw: bytes, *, has_key: bool | None) -> bool:
