@@ -278,15 +278,12 @@ def _must_be_healthy(cluster: Cluster, replaced: Sequence[str]) -> None:
             "`symphony-doctor run` shows how to keep them (DL001)"
         )
     for lost in prediction.forecast(Operation.REMOVE, replaced).risks:
-        if isinstance(lost, PossibleLoss):
+        # what is unknown needs a confirmation: an encrypted store never tells
+        if not isinstance(lost, PossibleLoss):
             raise InputError(
-                f"It is unknown whether {lost.node} has the only copy of a stream. Start it again and add replicas "
-                "before it is replaced"
+                f"{lost.node} has the only copy of {len(lost.streams)} streams. Start it again and add replicas before "
+                "it is replaced"
             )
-        raise InputError(
-            f"{lost.node} has the only copy of {len(lost.streams)} streams. Start it again and add replicas before it "
-            "is replaced"
-        )
 
 
 async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: Sequence[StreamRecord]) -> None:
