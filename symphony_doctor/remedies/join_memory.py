@@ -86,6 +86,12 @@ def restart_losses(streams: Collection[StreamRecord], server: ServerState, clust
             yield NamedLoss(
                 each.name, f"Stream {each.name} is in memory, and {why}. It loses {each.messages:,} messages{positions}"
             )
+        elif server.is_clustered and _positions(each):
+            # stream_backup.go, consumerStateFromInfo: a cluster saves only the acknowledgement floor
+            yield NamedLoss(
+                each.name,
+                f"Stream {each.name} is in memory. Its consumers deliver again what they acknowledged out of order",
+            )
     for each in streams:
         names = [it.name for it in each.consumers if it.is_durable and not it.is_kept and it.delivered]
         if each.is_file and names:

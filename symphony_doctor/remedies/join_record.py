@@ -25,7 +25,7 @@ from symphony_doctor.sources.files.reading import read_file
 
 FOLDER = "joins"
 VERSION = 2
-"""Records of release 0.2.0 have no version, and count as 1."""
+"""Records of version 1 do not name it. Their join created each stream again, and can still be continued or undone."""
 
 _MOST = 512 * 1024 * 1024
 
@@ -38,7 +38,7 @@ class Phase(StrEnum):
     SAVED = "storage copied"
     CONFIGURED = "configuration written, storage copied"
     ALONE = "the primary runs alone"
-    """only in records of release 0.2.0"""
+    """only in records of version 1"""
     PREPARED = "first state of the cluster written"
     ADOPTED = "streams known to the cluster"
     STARTED = "all nodes run"
@@ -56,7 +56,7 @@ REVERSIBLE = frozenset(
 class Kept(Struct, frozen=True):
     """A file or directory of a node that was replaced, and where it is kept; ``node`` counts from 0, the primary.
 
-    What did not exist before has ``is_new``. Only records of release 0.2.0 have ``is_sealed``, for the directory of a
+    What did not exist before has ``is_new``. Only records of version 1 have ``is_sealed``, for the directory of a
     stream that was to be restored from a backup.
     """
 

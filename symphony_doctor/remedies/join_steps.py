@@ -54,7 +54,7 @@ class Join:
         async with site.system() as system:
             await site.members(system)
             if self.record.version == 1 and not self.record.grows:
-                # release 0.2.0 did not register the streams in memory
+                # a join of version 1 did not register the streams in memory
                 memory = [each for each in self.record.streams if not each.is_file]
                 await site.in_accounts(system, memory, _create_again, len(site.nodes), skipped=lambda _: None)
             differences = await self.replication.run(system)
@@ -106,7 +106,7 @@ class Join:
             await self._write(at, node)
 
     async def _take_back_earlier_release(self) -> None:
-        """Give the primary all its streams again if release 0.2.0 began the join: a server can have deleted them."""
+        """Give the primary all its streams again if the record has version 1: a server can have deleted them."""
         site, sealed = self.site, [each for each in self.record.kept if each.is_sealed]
         if sealed or self.record.phase is Phase.ALONE:
             await site.stop((site.primary,))
@@ -197,7 +197,7 @@ class Join:
         async with site.system() as system:
             await site.members(system)
             for node in site.others if self.record.version == 1 and not self.record.inherits else ():
-                # release 0.2.0 started some nodes with a tag that keeps streams away
+                # a join of version 1 started some nodes with a tag that keeps streams away
                 path = node.shell.path(NATS)
                 text = (await node.shell.read(path) or b"").decode()
                 if (cleaned := without_tag(text, path)) != text:

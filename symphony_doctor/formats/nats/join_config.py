@@ -13,7 +13,7 @@ from msgspec import Struct
 from symphony_doctor.formats.nats.edit import EditError, remove_key, set_source, set_value, source_at, spelled
 
 TAG: Final = "!jetstream"
-"""Tag of a server that gets no streams. A join of release 0.2.0 that was interrupted can have left it."""
+"""Tag of a server that gets no streams. An interrupted join with a record of version 1 can have left it."""
 
 _OWN: Final = (
     ("server_name",),

@@ -88,6 +88,8 @@ _TASKS = stream("TASKS", storage="memory")
         ([stream("ORDERS", consumer(mem_storage=True))], _SERVER, ["ORDERS"]),
         ([stream("ORDERS", consumer(mem_storage=True, delivered=0))], _SERVER, []),
         ([stream("ORDERS", consumer())], _SERVER, []),
+        ([stream("TASKS", consumer(), storage="memory")], _SERVER, []),
+        ([stream("TASKS", consumer(), storage="memory")], replace(_SERVER, is_clustered=True, leader="n"), ["TASKS"]),
     ],
 )
 def test_what_cannot_be_carried_over_is_named(
@@ -103,7 +105,7 @@ def test_a_mirror_in_memory_is_lost_only_if_its_origin_lacks_messages(*, refills
 
 
 def _stored(tmp_path: Path, **more: object) -> RecordFile:
-    """Write a record as release 0.2.0 did."""
+    """Write a record of version 1."""
     file = RecordFile(tmp_path, "/opt/a")
     billing: dict[str, Any] = {"name": "c", "config": {"durable_name": "c"}, "acknowledged": 2, "delivered": 3}
     orders = {"account": "A", "name": "S", "config": {}, "messages": 4, "first": 1, "last": 4, "consumers": [billing]}
