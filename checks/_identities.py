@@ -100,13 +100,24 @@ def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
 def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tuple[str, ...]) -> Remedy:
     """Keep the data of one identity in the cluster. That of the others stays on their disks: accounts cannot merge."""
     nodes = [_node(cluster, name) for name in foreign]
-    heading = "To keep the data of another node instead, name its directory first"
+    # join reads the streams from the running server
+    start = step(
+        f"Start only {primary}. No other node has its identity, so it deletes nothing",
+        PREPARED_START,
+        Command(("sleep", "10")),
+        node=primary,
+    )
+    # credentials that the doctor was given can be those of another identity
+    is_rejected = _node(cluster, primary).is_up and isinstance(_node(cluster, primary).server, Missing)
+    account = _system_account(cluster, primary) if is_rejected else None
+    heading = "The data of the first node stays. Give system credentials of that node with --creds"
     return Remedy(
         f"Keep the data of {primary}, and join the other nodes to it. "
         f"The data of {listing(node.name for node in nodes)} is moved aside and stays on the disk",
         (
+            *(() if _node(cluster, primary).is_up else start),
             *(Command((), comment=heading, discards=discard(node, held_streams(node))) for node in nodes),
-            Command(("symphony-doctor", "join", *places), comment=heading),
+            Command(("symphony-doctor", "join", *places), comment=heading, account=account),
         ),
         Risk.DISRUPTIVE,
         "cluster.join",

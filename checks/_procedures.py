@@ -903,8 +903,8 @@ def replicas_of(cluster: Cluster, node: Node) -> Discard:
     return discard(node, (StreamKey(each.account, each.name) for each in held))
 
 
-def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream], right: tuple[str, ...]) -> Remedy:
-    """Let a node get streams anew from the nodes in ``right``: its own copies and its Raft logs are moved aside.
+def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Remedy:
+    """Let a node get streams anew from their leaders: its own copies and its Raft logs are moved aside.
 
     Its other streams stay, also those with a single copy.
     """
@@ -916,8 +916,8 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream], right: 
         f"{store}/{each.account}/streams/{each.name}": f"{kept}/{each.name}-{each.account[:8]}" for each in every
     }
     return Remedy(
-        f"Move {verb(len(every), 'the copy', 'the copies')} on {node.name} aside, and keep "
-        f"{verb(len(every) * len(right), 'the copy', 'the copies')} on {listing(right)}",
+        f"Move {verb(len(every), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
+        f"{listing(dict.fromkeys(each.name for each in every))} from the other nodes",
         (
             *step(f"1. Stop only {node.name}", STOP, node=node.name),
             *step(

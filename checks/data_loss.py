@@ -158,7 +158,9 @@ def _saved(
         return (share_identity(cluster, kept, foreign),)
     if own != names:
         primary = source_of(cluster, own)
-        if len(own) == 1 and (places := join_arguments(cluster, primary)) is not None:
+        # with a second node of its identity, a start of the primary would delete its streams
+        can_run = len(kept) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
+        if len(own) == 1 and can_run and (places := join_arguments(cluster, primary)) is not None:
             return (keep_one(cluster, primary, (name for name in names if name in foreign), places),)
         if is_new:
             held_there = {key for name in own for key in held_streams_of(cluster, name)}

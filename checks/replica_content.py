@@ -108,16 +108,14 @@ def _finding(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) ->
             if own.node == node.name
             for other in vote.kept
         ),
-        remedies=_remedies(cluster, copies, node, votes, kept),
+        remedies=_remedies(cluster, copies, node, votes),
         decision=f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
         if contested
         else "",
     )
 
 
-def _remedies(
-    cluster: Cluster, copies: Copies, node: Node, votes: list[Vote], kept: tuple[str, ...]
-) -> tuple[Remedy, ...]:
+def _remedies(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> tuple[Remedy, ...]:
     """Choose the next step. A new replica gets its messages from the leader, so a copy that stays must lead first."""
     # where the node leads and alone differs, its stop is enough for that
     misled = [vote for vote in votes if not vote.is_leader_kept and len(vote.odd) > 1]
@@ -125,7 +123,7 @@ def _remedies(
         own = {(vote.stream.account, vote.stream.name) for vote in votes}
         cost = copies.cost((replicas_of(cluster, node),))
         if all((each.stream.account, each.stream.name) in own for each in cost.conflicts):
-            return (fetch_again(cluster, node, [vote.stream for vote in votes], kept),)
+            return (fetch_again(cluster, node, [vote.stream for vote in votes]),)
     misled = [vote for vote in votes if not vote.is_leader_kept]
     if misled:
         return tuple(

@@ -306,6 +306,8 @@ def _with_remedies(
 
 def _command(command: Command, access: Access, account: str) -> Command:
     own = access.accounts.get(account, ())
+    if command.arguments[:2] == ("symphony-doctor", "join") and command.account is not None:
+        access = replace(access, credentials=own)  # the system account of another identity
     programs = (command.arguments, command.pipe, command.then)
     return replace(
         command,

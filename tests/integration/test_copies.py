@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
+import shlex
+import shutil
 import time
 from collections.abc import Callable, Iterable
-from typing import Any
+from itertools import count
+from pathlib import Path
+from typing import Any, TypeVar
 
+import nats.errors
 import pytest
+from nats.aio.client import Client
 
 from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
+from symphony_doctor.lab.identity import create_identity
+from symphony_doctor.lab.layout import NodeAddress
+from symphony_doctor.lab.ports import Reservation
 from tests.healing.trial import fix
+from tests.integration.servers import NEWEST, server_of
+from tests.joining import instance
 from tests.remedies import contents, faults
 from tests.remedies.editing import Editor
 from tests.remedies.following import follow, roots, wait_healthy
@@ -26,6 +38,7 @@ from .conftest import Doctor
 pytestmark = pytest.mark.cluster
 
 NODES = ("node1", "node2", "node3")
+_Found = TypeVar("_Found")
 MESSAGES = 80
 SAMPLES = ("--samples", "2", "--interval", "1s")
 
@@ -60,7 +73,7 @@ async def counts(lab: Lab, stream: str) -> dict[str, int]:
     }
 
 
-def eventually(look: Callable[[], Any], what: str, seconds: float = 90) -> Any:
+def eventually(look: Callable[[], _Found], what: str, seconds: float = 90) -> _Found:
     deadline = time.monotonic() + seconds
     while not (found := look()):
         assert time.monotonic() < deadline, what
@@ -90,6 +103,7 @@ def test_js016_fault_two_short_copies_and_one_of_them_leads(start: Callable[...,
     found = eventually(lambda: with_code(diagnose(lab, *SAMPLES), "JS016"), "no finding")
     assert [each["nodes"] for each in found] == [["node2"], ["node3"]]
 
+    output = ""
     for _ in range(3):
         output = fix(lab, *SAMPLES)
         assert "node1: mv " not in output
@@ -169,3 +183,90 @@ def run_alone(lab: Lab) -> None:
     layout.write_private(config, clustered)
     (found,) = with_code(diagnose(lab), "DL001")
     assert "MEANWHILE" in found["detail"]
+
+
+@pytest.mark.thorough
+def test_dl001_fault_two_identities_have_data(tmp_path: Path) -> None:
+    """A repair does not choose. The printed join keeps the data of one node, and that of the other on its disk."""
+
+    async def scenario() -> None:
+        async with instance.running(tmp_path / "lab", accounts=1) as one:
+            lab = one.lab
+            other = await Lab.create(tmp_path / "other", nodes=1, user_accounts=1)
+            async with other, other.client("alice") as client:
+                await buckets.create_streams(client, [contents.configuration("S0", 1)])
+                await contents.publish(client, "S0", 7)
+            await lab.stop_node("node1")
+            # they were in memory
+            one.before = {name: each for name, each in one.before.items() if not each.is_mirror}
+            with Reservation(8) as free:
+                ports = free.ports
+            new = [
+                NodeAddress(name, ports[at], ports[at + 2], ports[at + 4], ports[at + 6])
+                for at, name in enumerate(NODES[1:])
+            ]
+            addresses = (lab.node_state("node1").address, *new)
+            for address, identity in zip(
+                addresses, (lab.keys.identity, other.keys.identity, create_identity()), strict=True
+            ):
+                layout.write_node(one.directory(address.name), address, addresses, identity)
+            for folder in (layout.STORAGE, layout.ACCOUNTS):
+                shutil.copytree(other.nodes[0].directory / folder, one.directory("node2") / folder, dirs_exist_ok=True)
+
+            nodes = [word for name in NODES for word in ("--node", str(one.directory(name)))]
+            _, report = await asyncio.to_thread(Doctor(lab).run_with, *nodes, "--offline")
+            (found,) = with_code(report, "DL001")
+            (remedy,) = found["remedies"]
+            assert "S0 has messages up to 7 on node2" in remedy["title"]
+            assert remedy["action"] is None
+            places = shlex.split(remedy["commands"][-1])[2:5]
+            assert places == [str(one.directory(name)) for name in NODES]
+
+            assert [each["node"] for each in remedy["steps"]] == ["node1", None]
+            await lab.start_node("node1")
+            done = await asyncio.to_thread(one.join, *NODES)
+            assert done.returncode == 0, (done.stdout, done.stderr)
+            assert await one.complaints() == []
+            assert list(one.directory("node2").glob(f"storage.*/jetstream/{other.keys.users[0].key}/streams/S0/msgs/*"))
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("version", ["2.10.26", NEWEST])
+def test_js016_absent_and_dl005_absent_while_clients_write_and_remove(version: str, start: Callable[..., Lab]) -> None:
+    """Keys are overwritten, and messages expire, are purged and exceed limits. Then all nodes stop under that load."""
+    lab = start(server=server_of(version))
+    settings: dict[str, dict[str, object]] = {
+        "KEYS": {"max_msgs_per_subject": 1, "deny_delete": True},
+        "RING": {"max_msgs": 50},
+        "AGED": {"max_age": 1_000_000_000},
+        "PURGED": {},
+        "PLAIN": {},
+    }
+
+    async def write(client: Client, stream: str) -> None:
+        for number in count():
+            with contextlib.suppress(nats.errors.Error):
+                await client.request(f"{stream}.{number % 20}", b"x", timeout=1)
+                if stream == "PURGED" and number % 3 == 0:
+                    await client.request(f"$JS.API.STREAM.PURGE.{stream}", b'{"filter": "PURGED.3"}', timeout=1)
+            await asyncio.sleep(0.002)
+
+    async def scenario() -> list[dict[str, Any]]:
+        async with lab.client("alice") as client:
+            await buckets.create_streams(
+                client, [contents.configuration(name, 3) | settings[name] for name in settings]
+            )
+            writers = [asyncio.create_task(write(client, stream)) for stream in settings]
+            reports = [await asyncio.to_thread(diagnose, lab, *options) for options in ((), SAMPLES) * 4]
+            await lab.stop_node("node3")
+            await asyncio.sleep(3)
+            await lab.stop_node("node2", kill=True)
+            await lab.stop_node("node1")
+            for each in writers:
+                each.cancel()
+        return [*reports, await asyncio.to_thread(diagnose, lab)]
+
+    found = [each for report in asyncio.run(scenario()) for each in report["findings"]]
+    assert [each["title"] for each in found if each["code"] in {"JS016", "DL005"}] == []

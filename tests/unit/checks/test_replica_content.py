@@ -74,7 +74,7 @@ def test_js016_fault_the_restored_node_leads() -> None:
     finding = only("JS016", once(cluster))
     assert finding.title == f"Stream {BUCKET} has different messages on node1 than on most other nodes"
     assert finding.detail.startswith("Do not restart node2 and node3. node1 is the leader")
-    assert finding.remedies[0].title == "Move the copy on node1 aside, and keep the copies on node2 and node3"
+    assert finding.remedies[0].title == f"Move the copy on node1 aside, and let it fetch {BUCKET} from the other nodes"
     assert finding.decision.startswith(f"Decide which copy of {BUCKET} stays")
 
 
