@@ -100,6 +100,9 @@ def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
 def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tuple[str, ...]) -> Remedy:
     """Keep the data of one identity in the cluster. That of the others stays on their disks: accounts cannot merge."""
     nodes = [_node(cluster, name) for name in foreign]
+    # a temporary key needs a response from every connected server, and those of another identity give none
+    running = (node.name for node in cluster.nodes if node.name != primary and node.is_up)
+    stop = [command for name in running for command in step("Stop the other nodes", STOP, node=name)]
     # join reads the streams from the running server
     start = step(
         f"Start only {primary}. No other node has its identity, so it deletes nothing",
@@ -115,6 +118,7 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tup
         f"Keep the data of {primary}, and join the other nodes to it. "
         f"The data of {listing(node.name for node in nodes)} is moved aside and stays on the disk",
         (
+            *stop,
             *(() if _node(cluster, primary).is_up else start),
             *(Command((), comment=heading, discards=discard(node, held_streams(node))) for node in nodes),
             Command(("symphony-doctor", "join", *places), comment=heading, account=account),

@@ -227,7 +227,7 @@ def test_dl001_fault_two_identities_have_data(tmp_path: Path) -> None:
             done = await asyncio.to_thread(one.join, *NODES)
             assert done.returncode == 0, (done.stdout, done.stderr)
             assert await one.complaints() == []
-            assert list(one.directory("node2").glob(f"storage.*/jetstream/{other.keys.users[0].key}/streams/S0/msgs/*"))
+            assert list(one.directory("node2").glob(f"**/before-join-*/**/{other.keys.users[0].key}/streams/S0/msgs/*"))
 
     asyncio.run(scenario())
 
