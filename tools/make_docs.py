@@ -20,7 +20,7 @@ from symphony_doctor.formats.inventory import schema
 from symphony_doctor.reports.check_list import TRANSIENT, because_words, list_checks, needs_words
 from tools.evidence_fields import reference
 from tools.generated import ROOT, write_stale
-from tools.proofs import PROOFS, Proof, proofs_of
+from tools.proofs import PROOFS, Proof
 
 DOCS = ROOT / "docs"
 LIST = ROOT / "symphony_doctor/engine/built_in_checks.py"
@@ -76,7 +76,6 @@ def documents(checks: Sequence[Check]) -> dict[Path, str]:
     return {
         DOCS / "symphony-doctor.schema.json": json.dumps(schema(), indent=2) + "\n",
         DOCS / "rules.md": rules_page(checks),
-        DOCS / "proofs.md": proofs_page(checks, proofs_of(ROOT / "tests")),
         DOCS / "writing-a-check.md": writing_page((DOCS / "writing-a-check.md").read_text(encoding="utf-8")),
         DOCS / "troubleshooting.md": troubleshooting_page(checks, specification_entries()),
         LIST: _LIST.format(list_checks(checks)),
@@ -107,8 +106,8 @@ def rules_page(checks: Sequence[Check]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def rule_section(check: Check, *, proofs: str = "proofs.md") -> list[str]:
-    """Return what stands beneath the heading of a rule: the explanation, what it needs, how it is proven."""
+def rule_section(check: Check) -> list[str]:
+    """Return what stands beneath the heading of a rule: the explanation, and what it needs."""
     lines = [_paragraph(text) + "\n" for text in check.explanation.strip().split("\n\n")]
     if check.parameters:
         thresholds = ", ".join(f"`{each.name}` = {each.default:g}" for each in check.parameters)
@@ -118,19 +117,12 @@ def rule_section(check: Check, *, proofs: str = "proofs.md") -> list[str]:
         lines.append(f"- Explained by: {because_words(check.explained_by)}")
     if check.transient:
         lines.append(f"- Passes {TRANSIENT}")
-    lines.append(f"- [Tests]({proofs}#{check.code.lower()})")
     return lines
 
 
 def proofs_page(checks: Sequence[Check], proofs: dict[str, list[Proof]]) -> str:
-    """Return the page of all proofs: the fault really made, its absence, and what is close and must not fire."""
-    lines = [
-        "# Tests of the checks",
-        "",
-        _GENERATED,
-        "",
-        _PROOFS,
-    ]
+    """Return the site's page of all proofs: the fault really made, its absence, and a near miss."""
+    lines = ["# Tests of the checks", "", _PROOFS]
     for check in checks:
         lines += [
             "",
@@ -146,7 +138,7 @@ def proofs_page(checks: Sequence[Check], proofs: dict[str, list[Proof]]) -> str:
                 (
                     TITLES[proof.kind] + (" (real)" if proof.real else ""),
                     _prose(proof.shows),
-                    f"[{Path(proof.file).name}](../{proof.file}) `{proof.name}`",
+                    f"`{proof.file}::{proof.name}`",
                 )
                 for proof in found
             ),

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from symphony_doctor.api import Check
-from tools.make_docs import rule_section
+from tools.generated import ROOT
+from tools.make_docs import proofs_page, rule_section
+from tools.proofs import proofs_of
 
 _INDEX = """\
 # symphony-doctor
@@ -33,14 +35,16 @@ node, and `--creds` for the system account, it sees the whole cluster.
 
 
 def rule_pages(checks: Sequence[Check]) -> dict[str, str]:
-    """Return the pages by their path on the site: an index, and ``rules/js001.md`` and its like."""
+    """Return the pages by their path on the site: an index, the proofs, and ``rules/js001.md`` and its like."""
     pages = {f"rules/{check.code.lower()}.md": rule_page(check) for check in checks}
     lines = ["# All checks", "", "| Code | Name | Severity |", "|---|---|---|"]
     lines += [f"| [{check.code}]({check.code.lower()}.md) | {check.name} | {check.severity.word} |" for check in checks]
-    return {"index.md": _INDEX, "rules/index.md": "\n".join(lines) + "\n", **pages}
+    proofs = proofs_page(checks, proofs_of(ROOT / "tests"))
+    return {"index.md": _INDEX, "proofs.md": proofs, "rules/index.md": "\n".join(lines) + "\n", **pages}
 
 
 def rule_page(check: Check) -> str:
     """Return the page of one rule: what `checks explain` says, and where it comes from."""
-    body = "\n".join((f"**{check.severity.word}**", "", *rule_section(check, proofs="../proofs.md")))
-    return f"# {check.code} {check.name}\n\n{body}\n- Origin: {check.origin}\n"
+    body = "\n".join((f"**{check.severity.word}**", "", *rule_section(check)))
+    tests = f"- [Tests](../proofs.md#{check.code.lower()})"
+    return f"# {check.code} {check.name}\n\n{body}\n{tests}\n- Origin: {check.origin}\n"

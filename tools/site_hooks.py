@@ -1,4 +1,4 @@
-"""Hooks of mkdocs: the pages of the rules are made when the site is built."""
+"""Hooks of mkdocs: the pages of the rules and of their proofs are made when the site is built."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tools.rule_pages import rule_pages
 
 
 def on_files(files: Files, *, config: MkDocsConfig) -> Files:
-    """Add a page for each rule."""
+    """Add a page for each rule, and the page of the proofs."""
     for path, text in rule_pages(builtin_checks()).items():
         files.append(File.generated(config, path, content=text))
     return files

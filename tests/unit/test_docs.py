@@ -42,7 +42,7 @@ def test_the_list_of_built_in_checks_is_up_to_date() -> None:
     assert list_checks(checks().values()) == TABLE
 
 
-@pytest.mark.parametrize("name", ["rules.md", "proofs.md", "troubleshooting.md", "writing-a-check.md"])
+@pytest.mark.parametrize("name", ["rules.md", "troubleshooting.md", "writing-a-check.md"])
 def test_the_documents_are_up_to_date(name: str) -> None:
     text = documents()[ROOT / "docs" / name]
     assert (ROOT / "docs" / name).read_text(encoding="utf-8") == text, "stale: run tools/make_docs.py"

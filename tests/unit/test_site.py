@@ -24,7 +24,12 @@ def pages() -> dict[str, str]:
 
 
 def test_every_rule_has_a_page_and_the_index_leads_to_each() -> None:
-    assert set(pages()) == {"index.md", "rules/index.md", *(f"rules/{check.code.lower()}.md" for check in checks())}
+    assert set(pages()) == {
+        "index.md",
+        "proofs.md",
+        "rules/index.md",
+        *(f"rules/{check.code.lower()}.md" for check in checks()),
+    }
     for check in checks():
         assert (
             f"[{check.code}]({check.code.lower()}.md) | {check.name} | {check.severity.word} |"
@@ -37,6 +42,13 @@ def test_a_page_has_what_the_page_of_all_rules_has() -> None:
     for check in checks():
         page = pages()[f"rules/{check.code.lower()}.md"]
         section = every.partition(f"\n## {check.code}\n")[2].partition("\n## ")[0]
-        lines = [line.replace("(proofs.md#", "(../proofs.md#") for line in section.splitlines() if line]
+        lines = [line for line in section.splitlines() if line]
         assert page.startswith(f"# {check.code} {check.name}\n")
         assert lines[1:] == [line for line in page.splitlines() if line in lines[1:] and line]
+
+
+def test_the_page_of_a_rule_leads_to_its_three_kinds_of_proofs() -> None:
+    for check in checks():
+        assert f"(../proofs.md#{check.code.lower()})" in pages()[f"rules/{check.code.lower()}.md"]
+        section = pages()["proofs.md"].partition(f"\n## {check.code}\n")[2].partition("\n## ")[0]
+        assert all(f"\n| {kind}" in section for kind in ("Fault (real)", "Absent", "Near miss")), check.code
