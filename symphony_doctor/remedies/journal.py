@@ -25,6 +25,8 @@ from symphony_doctor.remedies.files import synchronise, write_all
 from symphony_doctor.sources.files.reading import read_file
 
 NAME = "journal.jsonl"
+VERSION = 1
+"""Of each line, because several releases can add to one journal. Lines that do not name it are of version 1."""
 KEPT = "kept"
 PLANNED, BEGAN, DONE, FAILED, REFUSED, UNDONE = "planned", "began", "done", "failed", "refused", "undone"
 ADDED, REMOVED = "added", "removed"
@@ -48,6 +50,12 @@ class Entry(Struct, frozen=True):
     before: Mapping[str, Any] = field(default_factory=dict)
     words: str = ""
     cluster: str = ""
+
+
+class _Versioned(Struct, frozen=True):
+    """The one key that lines of all versions have in common."""
+
+    version: int = 1
 
 
 def default_directory(environment: Mapping[str, str]) -> Path:
@@ -97,7 +105,7 @@ class Journal:
             raise _unwritten(self.path, error) from None
 
     def _line(self, entry: Entry) -> str:
-        line = json.dumps(msgspec.to_builtins(entry), separators=(",", ":"))
+        line = json.dumps({**msgspec.to_builtins(entry), "version": VERSION}, separators=(",", ":"))
         leaks = self._leaks(line)
         if leaks and (entry.phase == BEGAN or self._mask is None):
             raise LeakError(f"cannot write to the journal: the entry contains a secret ({leaks[0]})")
@@ -127,6 +135,9 @@ class Journal:
         entries = []
         for line in found.value.splitlines():
             try:
+                # without that line, an undo could restore a state that it has replaced
+                if msgspec.json.decode(line, type=_Versioned).version > VERSION:
+                    raise InputError(f"{self.path} is from a newer symphony-doctor. Use that version for this journal")
                 entries.append(msgspec.json.decode(line, type=Entry))
             except NOT_JSON:
                 continue

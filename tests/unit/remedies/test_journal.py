@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.errors import JournalError, LeakError, UsageError
+from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
 from symphony_doctor.formats.nats.nkey import Kind, create_seed
 from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies.history import choose_steps_to_undo, folders_of, history, remote_folders_of
@@ -119,3 +119,15 @@ def test_a_secret_in_a_title_is_masked_and_in_what_an_undoing_needs_it_stops_the
     with pytest.raises(LeakError):
         journal.append(replace(said, phase=journals.BEGAN))
     assert len(journal.entries()) == 1
+
+
+def test_each_line_names_its_version(journal: Journal) -> None:
+    journal.append(entry("p-1", journals.PLANNED), entry("p-1", journals.BEGAN))
+    assert [json.loads(line)["version"] for line in journal.path.read_text().splitlines()] == [journals.VERSION] * 2
+
+
+def test_a_line_of_a_newer_version_is_not_skipped_like_a_torn_one(journal: Journal) -> None:
+    journal.append(entry("p-1", journals.DONE))
+    journal.path.write_text(journal.path.read_text() + json.dumps({"version": journals.VERSION + 1}) + "\n")
+    with pytest.raises(InputError, match="is from a newer symphony-doctor"):
+        journal.entries()
