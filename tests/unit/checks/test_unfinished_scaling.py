@@ -27,9 +27,11 @@ def test_js022_names_the_retention_of_a_held_stream() -> None:
 
 
 def test_js022_absent() -> None:
+    """A healthy cluster has no stream with the mark of a scaling."""
     silent("JS022", healthy())
 
 
 def test_js022_near_miss_metadata_of_the_owner() -> None:
+    """Other metadata, and a mark with an impossible number of replicas, are not a scaling."""
     silent("JS022", with_metadata("scaling", "replicas=3 held=1 upstreams=0"))
     silent("JS022", with_metadata("symphony-doctor.scaling", "replicas=99 held=1 upstreams=0"))
