@@ -11,7 +11,19 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from benchmarks import bundle, diagnosis, files, first_run, joining, large, live, publishing, transports, watching
+from benchmarks import (
+    bundle,
+    diagnosis,
+    files,
+    first_run,
+    joining,
+    large,
+    live,
+    publishing,
+    scaling,
+    transports,
+    watching,
+)
 
 LARGEST = (10_000, 10)
 """Accounts, and streams of an account, of the largest node directories."""
@@ -29,6 +41,7 @@ def whole() -> None:
     watching.main(watching.SECONDS, watching.ACCOUNTS, watching.STREAMS)
     asyncio.run(publishing.main(publishing.ROUNDS, publishing.ACCOUNTS, publishing.STREAMS))
     asyncio.run(joining.main(joining.ACCOUNTS, joining.STREAMS))
+    asyncio.run(scaling.main(scaling.ROUNDS, scaling.STREAMS))
     first_run.main(first_run.ROUNDS)
     transports.main()
 
@@ -43,6 +56,7 @@ def small() -> None:
     watching.main(5, 4, 1)
     asyncio.run(publishing.main(1, 4, 1, seconds=1.0))
     asyncio.run(joining.main(2, 1))
+    asyncio.run(scaling.main(1, 5))
 
 
 if __name__ == "__main__":

@@ -124,7 +124,7 @@ async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
         async def shrink(stream: str) -> None:
             async with turns:
                 await scaling.lead(ledger.account, name, stream)
-                await scaling.scale(ledger.account, stream, 1, only_on=name)
+                await scaling.scale(ledger.account, stream, 1, only_on=name, may_skip_sourced=True)
 
         await together(spread(each) for each in own if each.name in names)
         # the other copies are given up only if the primary's has all their messages

@@ -48,6 +48,9 @@ _SILENT: Final = 4.0
 _RESUME: Final = 12.0
 """Seconds in which a new leader follows its origins."""
 
+_IDLE: Final = 2.0
+"""Seconds without a new message after which the sources of a stream count as idle."""
+
 _STEP_DOWNS: Final = 3
 _NOT_READY: Final = frozenset({10004, 10008, 10009, 10118})
 """Errors of the JetStream API during an election (errors.json)."""
@@ -76,12 +79,14 @@ async def scale(
     patience: float = 0.0,
     only_on: str = "",
     info: Info | None = None,
+    may_skip_sourced: bool = False,
 ) -> None:
     """Give a stream so many replicas, also those that are configured and on no server.
 
     ``patience``: seconds for which "no suitable peers" is retried, as in a cluster that has just started.
     ``only_on``: the leader, whose copy replaces all others. The caller must know that it has all their messages; the
     same holds for fewer replicas. ``info`` is a fresh result of ``read_info``.
+    ``may_skip_sourced``: go down to one replica also while messages arrive from sources, of which a few can be skipped.
 
     Raises ``RepairRefused`` before any change where there is no safe way, else ``RepairFailed`` or ``RepairUncertain``.
     """
@@ -91,6 +96,8 @@ async def scale(
         # what an earlier call has begun: the members are not final yet
         with suppress(RepairFailed):
             info = await _settle(account, info, info["config"]["num_replicas"], SETTLE if left else _ELECTION)
+    if left is not None and not only_on and replicas >= count_members(info):
+        info = await _restart_sources(account, info)
     config, members = without_mark(info["config"]), count_members(info)
     if only_on and _leader(info) != only_on:
         raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
@@ -104,6 +111,8 @@ async def scale(
         raise RepairRefused(f"stream {stream} cannot be scaled safely: {reason}")
     if (lowest or replicas) < members and not is_staged(_version(info)):
         await _check_single_consumers(account, info)
+    if (lowest or replicas) == 1 < members and not may_skip_sourced:
+        await _check_sources_idle(account, info)
     mark = Mark(
         replicas,
         is_held=(left is not None and left.is_held) or (grows and needs_hold(config, _version(info))),
@@ -135,7 +144,9 @@ async def _resize(account: Requester, info: Info, mark: Mark, lowest: int | None
         except RepairFailed:
             await _release(account, stream)
             raise
+        was_single = count_members(info) == 1
         info = await _settle(account, info, number, is_fresh=False)
+        info = await _restart_sources(account, info) if was_single else info
         if number in between:
             await _settle_consumers(account, info)
     for each in lowered:
@@ -257,6 +268,37 @@ async def _check_single_consumers(account: Requester, info: Info) -> None:
                 f"only {_leader(each)} knows which messages consumer {each['name']} has not acknowledged. Make it the "
                 f"leader of stream {stream} first"
             )
+
+
+async def _restart_sources(account: Requester, info: Info) -> Info:
+    """Change the leader of a stream with sources that has just left its single replica, where the version needs it.
+
+    The former single server has lost the index names of its sources. It takes them for new ones at the next update,
+    and reads each twice from then on (stream.go, updateWithAdvisory).
+    """
+    stream, members = info["config"]["name"], count_members(info)
+    if not info["config"].get("sources") or is_staged(_version(info)) or members == 1:
+        return info
+
+    async def has_stepped_down() -> bool:
+        return not error_code(await account.change(f"$JS.API.STREAM.LEADER.STEPDOWN.{stream}", None))
+
+    if not await account.until(has_stepped_down, _ELECTION):
+        raise RepairFailed(f"the leader of stream {stream} does not step down")
+    return await _settle(account, info, members, is_fresh=False)
+
+
+async def _check_sources_idle(account: Requester, info: Info) -> None:
+    """Refuse to end the Raft group of a stream that its sources feed: it never reads again what was only proposed."""
+    stream = info["config"]["name"]
+
+    async def has_grown() -> bool:
+        return bool((await read_info(account, stream))["state"]["last_seq"] != info["state"]["last_seq"])
+
+    if info["config"].get("sources") and await account.until(has_grown, _IDLE):
+        raise RepairRefused(
+            f"stream {stream} can skip messages of its sources on its way to one replica. Stop the publishers first"
+        )
 
 
 async def _consumers(account: Requester, stream: str) -> list[Info]:

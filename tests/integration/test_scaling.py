@@ -99,6 +99,17 @@ async def until_whole(system: Client, account: str, stream: str, last: int, remo
     await control.until(complaint, within=30)
 
 
+async def until_followed(client: Client, names: list[str]) -> None:
+    """Wait until streams have each message of ORDERS once."""
+
+    async def complaint() -> str | None:
+        infos = [await buckets.request(client, f"STREAM.INFO.{name}") for name in ("ORDERS", *names)]
+        counts = {each["config"]["name"]: each["state"]["messages"] for each in infos}
+        return None if len(set(counts.values())) == 1 else str(counts)
+
+    await control.until(complaint, within=30)
+
+
 async def key_of(client: Client) -> str:
     return str(json.loads((await client.request("$SYS.REQ.USER.INFO", b"", timeout=10)).data)["data"]["account"])
 
@@ -136,6 +147,7 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
                 await until_whole(system, key, name, acknowledged[name][-1], removed)
             for name in copies:
                 await until_whole(system, key, name, acknowledged["ORDERS"][-1], 0)
+            await until_followed(client, list(copies))
             for before in record.streams:
                 now = await buckets.request(client, f"STREAM.INFO.{before.name}")
                 assert now["config"] == {**before.config, "num_replicas": 3}
@@ -143,8 +155,12 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
 
             async with writing(client):
                 record = await take_record(account, key, names)
-                await asyncio.gather(*(scale(account, name, 1) for name in names))
-                assert await ledger.verify(record, dict.fromkeys(names, 1)) == []
+                with pytest.raises(RepairRefused, match="can skip messages of its sources"):
+                    await scale(account, "SOURCED0", 1)
+                await asyncio.gather(*(scale(account, name, 1) for name in (*WRITTEN, "MIRROR0")))
+            await until_followed(client, ["MIRROR0", "SOURCED0"])
+            await scale(account, "SOURCED0", 1)
+            assert await ledger.verify(record, dict.fromkeys((*WRITTEN, "MIRROR0", "SOURCED0"), 1)) == []
 
     asyncio.run(run())
 
