@@ -37,6 +37,7 @@ from symphony_doctor.safety.ledger import (
     compare,
     full_limits,
     full_servers,
+    has_limits,
     newly_full,
     original_holder,
     stream_copy,
@@ -115,8 +116,11 @@ async def record_stream(account: Requester, info: dict[str, Any], server: str = 
     return stream_copy(info, consumers, server)
 
 
-async def read_full(account: Requester, servers: Servers | None) -> tuple[str, ...]:
-    """Return the storage limits that the account or a server has reached. Raises ``RepairFailed``."""
+async def read_full(account: Requester, servers: Servers | None, *, has_changed: bool = False) -> tuple[str, ...]:
+    """Return the storage limits that the account or a server has reached. Raises ``RepairFailed``.
+
+    Where the usage ``has_changed`` just now, an account with a limit is asked again once all servers know of that.
+    """
     info: dict[str, Any] = {}
 
     async def has_answered() -> bool:
@@ -126,6 +130,9 @@ async def read_full(account: Requester, servers: Servers | None) -> tuple[str, .
 
     if not await account.until(has_answered, SETTLE):
         raise RepairFailed("no server reports the usage of the account")
+    if has_changed and has_limits(info):
+        await asyncio.sleep(_USAGE)
+        return await read_full(account, servers)
     return (*full_limits(info), *full_servers(await servers.ask("$SYS.REQ.SERVER.PING.JSZ", {}) if servers else {}))
 
 
@@ -178,10 +185,7 @@ class Ledger(Struct, frozen=True):
                 break
             await asyncio.sleep(_PAUSE)
         try:
-            full = newly_full(record, await read_full(self.account, self.servers))
-            if full:
-                await asyncio.sleep(_USAGE)
-                full = newly_full(record, await read_full(self.account, self.servers))
+            full = newly_full(record, await read_full(self.account, self.servers, has_changed=self.seconds > 0))
         except (RepairFailed, RepairUncertain) as error:
             full = [Difference(Kind.UNKNOWN, "", str(error))]
         return [*found, *full]

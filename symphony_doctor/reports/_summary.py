@@ -168,6 +168,8 @@ def _verdict(report: Report) -> Verdict:
     if problems:
         found = f"{_problem_words(problems, report)}{muted_words(report)}"
         return Verdict(". ".join([found, *doubts]), severity, proven=False, has_skipped=has_skipped)
+    if report.differences:
+        return Verdict(". ".join(doubts), severity, proven=False, has_skipped=has_skipped)
     passed = sum(result.status is Status.PASSED for result in report.applicable)
     is_read = any(node.sources for node in report.nodes)
     if not is_read or not report.results:

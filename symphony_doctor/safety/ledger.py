@@ -180,6 +180,12 @@ def followed(info: Mapping[str, Any]) -> list[str]:
     return [key for key, seconds in upstreams(info).items() if 0 <= seconds <= _FOLLOWED]
 
 
+def has_limits(account_info: Mapping[str, Any]) -> bool:
+    """Tell whether the storage of an account is limited, by the response to $JS.API.INFO."""
+    tiers = (account_info.get("tiers") or {"": account_info}).values()
+    return any((each.get("limits") or {}).get(key, -1) > 0 for each in tiers for key in ("max_storage", "max_memory"))
+
+
 def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the storage limits that an account has reached, by the response to $JS.API.INFO."""
     found = []

@@ -16,10 +16,19 @@ from nats.aio.client import Client
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.remedies import executor, plan
 from symphony_doctor.remedies.connection import Connection
 from symphony_doctor.remedies.ledger import Ledger, Servers, take_record
+from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.scaling import is_settled, scale
 from symphony_doctor.safety.ledger import Kind, Record
+from symphony_doctor.sources.nats.credentials import creds_file
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.request import Request
+from symphony_doctor.testing import installed_checks
+from symphony_doctor.workflows.diagnose import new_secrets
+from symphony_doctor.workflows.repair import RepairSetting, look_and_repair
+from tests.remedies import faults
 
 from .fixing import Repairer, stream_config
 from .servers import MIDDLE, NEWEST, OLDEST, server_of
@@ -260,3 +269,41 @@ def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(s
             await until_whole(system, key, "EVENTS", acknowledged["EVENTS"][-1], 5)
 
     asyncio.run(run())
+
+
+def test_a_scaling_that_fills_the_account_is_rolled_back(
+    start: Callable[..., Lab], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The preflight refuses it. Where that has missed it, as for a stream that grows, the ledger takes it back."""
+    lab = start()
+    doctor = Repairer(lab)
+
+    async def prepare() -> None:
+        await faults.nearly_full(lab, "alice")
+        async with lab.client("alice") as client:
+            await create(client, "DATA")
+            for number in range(30):
+                await buckets.put(client, f"DATA.{number}", b"x" * 10_000)
+
+    async def write() -> None:
+        async with lab.client("alice") as client:
+            await buckets.put(client, "DATA.later", b"x")
+
+    asyncio.run(prepare())
+    assert "Account alice needs a disk storage limit" in doctor.fix("--yes", *doctor.creds("alice")).stdout
+    assert not doctor.journal.exists()
+
+    for module in (plan, executor):
+        monkeypatch.setattr(module, "lack_of_room", lambda *_: {})
+    request = Request(
+        directories=tuple(NodeDirectory(node.directory) for node in lab.nodes),
+        credentials=creds_file(lab.system_credentials),
+    )
+    options = RepairOptions(yes=True, journal=doctor.journal, credentials=(creds_file(lab.credentials_of("alice")),))
+    setting, said = RepairSetting(request, installed_checks(), new_secrets()), list[str]()
+    report, has_failed = asyncio.run(look_and_repair(setting, options, setting.rules, (), 0.0, said.append))
+    assert "rolled back: Scale stream DATA" in "".join(said)
+    assert "the storage limit of the account is reached" in "".join(said)
+    assert (has_failed, report.is_healthy, doctor.phases()[-1]) == (True, False, "undone")
+    assert stream_config(lab, "alice", "DATA")["num_replicas"] == 1
+    asyncio.run(write())

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import Provider
@@ -21,6 +22,7 @@ from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Running
 from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.plan import make_plan, steps_of
+from symphony_doctor.reports._summary import verdict
 from symphony_doctor.reports.plan import left_text, plan_text
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.testing import (
@@ -421,3 +423,28 @@ def test_a_plan_describes_steps_that_are_alike_once() -> None:
         "p-B Scale B", "",
         "p-C Scale C [disruptive]", "    for:   JS001 C has 1 replica", "    where: alice", "    then:  1 -> 3",
     ]  # fmt: skip
+
+
+def test_the_room_of_an_account_is_shared_by_all_steps_of_a_plan() -> None:
+    """Each of the two streams would fit alone."""
+    cluster = one_replica(one_replica(healthy(), "KV_symphony_usage", SYMPHONY), "KV_symphony_shares", SYMPHONY)
+    streams = (
+        replace(each, state=replace(each.state, stored_bytes=10**6 if each.config.num_replicas == 1 else 0))
+        for each in cluster.streams
+        if each.state is not None
+    )
+    cluster = replace(cluster, streams=tuple(streams))
+    assert len(plan(cluster, max_file=10**7).steps) == 2
+    tight = plan(cluster, max_file=5 * 10**6)
+    assert (len(tight.steps), len(tight.declined)) == (1, 1)
+    assert "needs a disk storage limit" in tight.declined[0].reason
+
+
+def test_a_difference_of_the_ledger_is_never_followed_by_healthy() -> None:
+    report = diagnose(installed_checks(), healthy())
+    assert report.is_healthy
+    differing = replace(report, differences=("stream ORDERS does not follow ORIGIN",))
+    assert not differing.is_healthy
+    text = verdict(differing).text
+    assert text == "The repair left 1 difference from the state before it"
+    assert exit_status(differing, Severity.ERROR) != 0
