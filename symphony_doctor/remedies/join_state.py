@@ -136,7 +136,8 @@ def _stored(config: Mapping[str, Any]) -> dict[str, Any]:
 async def write_state(shell: NodeShell, folder: str, files: Mapping[str, bytes], kept: str) -> None:
     """Let ``folder``, the ``_js_`` of a store, hold only the state of a meta group. What it held is kept.
 
-    New directories get the owner of the nearest one that exists: the server does not run as root.
+    New directories get the owner of the nearest one that exists: the server does not run as root. Where root owns that
+    one and its group may write, the server writes as a member of the group.
     """
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as archive:
@@ -147,6 +148,7 @@ async def write_state(shell: NodeShell, folder: str, files: Mapping[str, bytes],
     script = (
         'set -e; umask 077; p="$1.part"; rm -rf -- "$p"; t=$p; while [ ! -e "${t%/*}/" ]; do t=${t%/*}; done; '
         'mkdir -p -- "$p"; tar -C "$p" -xmf -; chown -R "$(stat -L -c %u:%g -- "${t%/*}/")" "$t" || :; '
+        '[ -z "$(find -L "${t%/*}/" -prune -user 0 -perm -020)" ] || chmod -R g+rwX "$t"; '
         'sync -f -- "$p" 2>/dev/null || :; if [ -e "$1" ]; then k=$2; while [ -e "$k" ]; do k="$k-again"; done; '
         'mkdir -p -- "${k%/*}"; mv -- "$1" "$k"; fi; mv -- "$p" "$1"'
     )

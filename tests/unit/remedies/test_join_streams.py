@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import os
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +15,9 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.remedies.adoption import ConsumerRecord, ServerState, StreamRecord
 from symphony_doctor.remedies.join_memory import restart_losses
 from symphony_doctor.remedies.join_record import Phase, RecordFile
-from symphony_doctor.remedies.join_state import ChangedMeanwhile, as_stopped, assets, digests
+from symphony_doctor.remedies.join_state import ChangedMeanwhile, as_stopped, assets, digests, write_state
+from symphony_doctor.remedies.node_shell import NodeShell
+from symphony_doctor.sources.node.directory import NodeDirectory
 
 _CREATED = "2026-01-02T03:04:05.123456789Z"
 _ORDERS, _BILLING = "A/streams/ORDERS", "A/streams/ORDERS/obs/billing"
@@ -102,6 +106,22 @@ def test_what_cannot_be_carried_over_is_named(
 def test_a_mirror_in_memory_is_lost_only_if_its_origin_lacks_messages(*, refills: bool, lost: list[str]) -> None:
     mirror = replace(stream("COPY", storage="memory", mirror={"name": "ORDERS"}), refills=refills)
     assert [each.name for each in restart_losses([mirror], replace(_SERVER, version="2.10.26"), "c")] == lost
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")
+@pytest.mark.parametrize(("owner", "mode"), [((4321, 4321), 0o700), ((0, 4321), 0o770)])
+def test_the_server_can_write_its_first_state(tmp_path: Path, owner: tuple[int, int], mode: int) -> None:
+    os.chown(tmp_path, *owner)
+    tmp_path.chmod(mode)
+    shell = NodeShell("node2", NodeDirectory(tmp_path), dict(os.environ), "true")
+    folder = tmp_path / "storage" / "jetstream" / "SYS" / "_js_"
+    for content in (b"old", b"new"):
+        asyncio.run(write_state(shell, str(folder), {"snapshots/snap.1.1": content}, str(tmp_path / "kept")))
+    assert (folder / "_meta_/snapshots/snap.1.1").read_bytes() == b"new"
+    assert (tmp_path / "kept/_meta_/snapshots/snap.1.1").read_bytes() == b"old"
+    for path in (tmp_path / "storage", *(tmp_path / "storage").rglob("*")):
+        status = path.stat()
+        assert (status.st_uid, status.st_gid, status.st_mode & mode & 0o660) == (*owner, mode & 0o660), path
 
 
 def _stored(tmp_path: Path, **more: object) -> RecordFile:
