@@ -357,6 +357,8 @@ _STRONG: Final = re.compile(r"pass|secr|tok|api|acc|enc|prev|priv|sign|pw|kenn|w
 def _is_explained(name: str, value: str, *, in_sentence: bool) -> bool:
     if _SAID.fullmatch(value) is not None or _is_public(value) or "bearer".startswith(value.rstrip(".…").lower()):
         return True
+    if name == "key_salt" and _KEY_SALT.fullmatch(value) is not None:
+        return True
     if _WEAK.search(name) is not None and _STRONG.search(name) is None:
         return not _is_opaque(value, _SHORT)
     if value.isdigit():
@@ -365,6 +367,8 @@ def _is_explained(name: str, value: str, *, in_sentence: bool) -> bool:
     return in_sentence and value.strip(".,!").isalpha() and not _IDENTIFIER.search(name)
 
 
+_KEY_SALT: Final = re.compile(r"[0-9a-f]{16}")
+"""The tag that ``symphony-doctor credentials`` adds to an account's JWT, which is public."""
 _DIGITS: Final = 3
 """Digits of a number from which on it can be a password; below it is a count."""
 _IDENTIFIER: Final = re.compile(r"[\w][_-]\w|[a-z][A-Z]")

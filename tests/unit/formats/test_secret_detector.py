@@ -116,6 +116,12 @@ def test_the_value_of_an_option_is_placed_where_it_stands_whatever_else_is_named
     assert [each.line for each in detect(document)] == [3]
 
 
+def test_the_salt_of_the_doctors_signing_key_is_public_and_no_other_is() -> None:
+    assert list(detect(b'{"key_salt":"376568130e60d5a3"}')) == []
+    for other in (b'{"salt":"376568130e60d5a3"}', b'{"key_salt":"Tr0ub4dor-3x"}'):
+        assert [each.kind for each in detect(other)] == [Suspicion.VALUE]
+
+
 def test_public_keys_and_certificates_are_public() -> None:
     body = base64.encodebytes(bytes(range(3, 250))).decode()
     certificate = f"-----BEGIN CERTIFICATE-----\n{body}-----END CERTIFICATE-----\n"
