@@ -1,4 +1,4 @@
-"""`python -m tests.mutation checks/quorum.py ...`: the score of each module, and the mutants that no test fails on."""
+"""`python -m tests.mutation [MODULE or DIRECTORY ...]`: the score of each module, and its surviving mutants."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from .mutants import mutants
-from .trial import ROOT, name_of, start, statuses, unit_tests_of, warm_up
+from .trial import DIRECTORIES, ROOT, modules_in, name_of, start, statuses, unit_tests_of, warm_up
 
 _SEED = 1
 
@@ -18,14 +18,14 @@ _SEED = 1
 def main() -> int:
     """Measure the modules named; the status is 1 where fewer are killed than asked for."""
     parser = argparse.ArgumentParser(prog="python -m tests.mutation", description=__doc__)
-    parser.add_argument("modules", nargs="+", type=Path)
+    parser.add_argument("modules", nargs="*", type=Path, default=DIRECTORIES, help="files or directories")
     parser.add_argument("--sample", type=int, help=f"at most so many mutants a module, by chance with seed {_SEED}")
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--at-least", type=float, default=85.0, help="percent of each module")
     options = parser.parse_args()
     # the tree is found by way of the installed package, in which checks/ is symphony_doctor.checks
     sys.path[:] = [each for each in sys.path if each not in {"", str(ROOT)}]
-    enough = [_measure(path.resolve(), options.sample, options.jobs) >= options.at_least for path in options.modules]
+    enough = [_measure(path, options.sample, options.jobs) >= options.at_least for path in modules_in(options.modules)]
     return 0 if all(enough) else 1
 
 

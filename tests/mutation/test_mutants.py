@@ -3,7 +3,7 @@ from __future__ import annotations
 import ast
 
 from .mutants import mutants
-from .trial import ROOT, name_of, unit_tests_of
+from .trial import DIRECTORIES, ROOT, modules_in, name_of, unit_tests_of
 
 SOURCE = '''"""A module."""
 def f(a: int = 3) -> bool:
@@ -43,3 +43,13 @@ def test_what_rules_share_is_tried_by_the_tests_of_these_rules() -> None:
     tests = [path.stem for path in unit_tests_of(ROOT / "checks" / "_ongoing_complaints.py")]
     assert "test_logs" in tests
     assert "test_quorum" not in tests
+
+
+def test_a_run_without_arguments_has_every_module_of_the_checks_and_tests_for_each() -> None:
+    modules = modules_in(DIRECTORIES)
+    assert set((ROOT / "checks").glob("*.py")) - set(modules) == {ROOT / "checks" / "__init__.py"}
+    assert {path.parent for path in modules} == set(DIRECTORIES)
+    for path in modules:
+        tests = unit_tests_of(path)
+        assert tests, path
+        assert all(test.is_file() for test in tests), path

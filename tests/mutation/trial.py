@@ -33,14 +33,35 @@ _OWN: Final = {
     ),
     "scan": ("formats/test_secret_scan.py",),
 }
+_OF_SECRETS: Final = (
+    "formats/test_secret_values.py",
+    "formats/test_secret_detector.py",
+    "formats/test_secret_scan.py",
+    "formats/test_harmless.py",
+    "formats/test_document_texts.py",
+    "formats/test_symphony_config.py",
+    "test_redaction.py",
+    "test_leaks.py",
+)
+DIRECTORIES: Final = tuple(
+    ROOT / each
+    for each in ("checks", "symphony_doctor/secrets", "symphony_doctor/formats/secrets", "symphony_doctor/bundles")
+)
+"""What a run without arguments changes."""
 _WARMED: Final = ("-W", "ignore::pytest.PytestAssertRewriteWarning")  # what is imported beforehand
 _CODE: Final = re.compile(r'^    "([A-Z]{2,3}\d{3})",|@check\("([A-Z]{2,3}\d{3})"', re.MULTILINE)
 
 
+def modules_in(paths: Sequence[Path]) -> list[Path]:
+    """Return the files that are named, and every module of the directories that are named."""
+    found = (sorted(path.rglob("*.py")) if path.is_dir() else [path] for path in paths)
+    return [each.resolve() for files in found for each in files if each.stem != "__init__"]
+
+
 def unit_tests_of(path: Path) -> tuple[Path, ...]:
     """Return the unit tests of a module: of rules, those that name a code of it, its namesake first."""
-    if path.stem in _OWN:
-        return tuple(_UNIT / name for name in _OWN[path.stem])
+    if path.parent.name == "secrets":
+        return tuple(_UNIT / name for name in _OWN.get(path.stem, _OF_SECRETS))
     if path.parent.name == "bundles":
         # what holds for any value is many tests, and of how values are written alone
         every = path.stem in {"codec", "stores"}
