@@ -48,6 +48,7 @@ nav:
       - Monitoring systems: monitoring.md
       - SARIF: sarif.md
   - Checks: rules/index.md
+  - Limits: limits.md
   - Development:
       - Write a check: writing-a-check.md
       - Tests of the checks: proofs.md
@@ -55,11 +56,9 @@ nav:
       - Observations on real servers: development/nats-observations.md
       - Guarantees: development/guarantees.md
       - Chaos: development/chaos.md
-      - A million accounts: development/a-million-accounts.md
       - Remedies: development/remedies.md
       - Repairs: development/healing.md
       - Untidy data: development/untidy-data.md
-      - Containers: development/places.md
       - Fuzzing: development/fuzzing.md
       - Mutation: development/mutation.md
       - Licences: development/licences.md

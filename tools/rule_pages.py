@@ -30,6 +30,7 @@ node, and `--creds` for the system account, it sees the whole cluster.
 | What must I never do? | [How clusters lose data](keeping-data.md) |
 | How do I send evidence to support? | [Support bundles](bundles.md) |
 | How do I run it every minute? | [Monitoring](monitoring.md) |
+| What can the doctor not do? | [Limits](limits.md) |
 | What does JS001 mean? | [All checks](rules/index.md) |
 """
 

@@ -25,7 +25,7 @@ CODES: dict[str, tuple[str, ...]] = {
     "split": ("RT006",),
     "apart": ("RT006",),
     "one-way": ("RT006",),
-    "slow-disk": ("JS003", "SV004", "SV006"),
+    "slow-disk": ("JS003", "SV004", "SV006", "SV007"),
     "full-disk": ("JS009", "CF002"),
     "twice": ("RT004",),
     "backup": ("CF008", "AC001"),

@@ -3,7 +3,7 @@
     python -m tests.fuzz.nats_config --files 10000 --seed 0
 
 It prints how many of them both accept, both refuse, and the smallest file of each disagreement. Exit status 1 where
-some disagreement is not one of those that docs/development/fuzzing.md names.
+some disagreement is not one of those that docs/limits.md names.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ KNOWN: Final = {
     "a date of the year 0": re.compile(r"expected a valid date"),
     "a zero byte": re.compile(r"a zero byte: this is binary data"),
 }
-"""What the doctor refuses and the server takes, on purpose: docs/development/fuzzing.md has the reasons."""
+"""What the doctor refuses and the server takes, on purpose: docs/limits.md has the reasons."""
 
 
 def known_difference(server: Verdict, doctor: Verdict) -> str | None:

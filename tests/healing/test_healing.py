@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -11,16 +12,14 @@ from tests.remedies.scenarios import SCENARIOS
 
 from .trial import heal
 
-RESULTS = Path(__file__).parents[2] / "docs" / "development" / "healing.md"
+PAGE = Path(__file__).parents[2] / "docs" / "repairs.md"
 
 
-def test_every_fault_was_measured_and_those_not_healed_name_what_people_decide() -> None:
-    people, _, table = RESULTS.read_text().partition("## Results")
-    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in table.splitlines() if line[:1] == "|"]
-    healed = {fault: is_healed == "yes" for fault, is_healed, *_ in rows if fault in FAULTS}
-    assert healed.keys() == FAULTS.keys(), "run python -m tests.healing FAULT, and add its row"
-    assert {fault for fault in FAULTS if f"`{fault}`" in people} == {name for name, each in healed.items() if not each}
-    assert f"Healed: {sum(healed.values())} of {len(healed)} faults." in table
+def test_the_faults_that_need_a_person_are_faults_of_the_lab() -> None:
+    section = PAGE.read_text().partition("## Faults that need a person")[2].partition("\n## ")[0]
+    named = set(re.findall(r"`([a-z]+(?:-[a-z]+)+)`", section))
+    assert named
+    assert named <= FAULTS.keys()
 
 
 @pytest.mark.cluster

@@ -27,8 +27,6 @@ from .scenarios import SCENARIOS
 from .trial import Outcome, attempt
 
 _TITLE = 90
-_PAGE = "docs/development/remedies.md"
-_ROW = re.compile(r"^\| (\S+) \| (.*) \| (\d+) \| (\d+) \| (\d+) \| (.+) \|$", re.MULTILINE)
 _HEALED = {True: "yes", False: "NO", None: "by a person"}
 
 
@@ -40,10 +38,10 @@ def main() -> None:
     parser.add_argument("--keep", action="store_true", help="leave each cluster until Enter")
     parser.add_argument("--list", action="store_true", help="only print the names")
     parser.add_argument("--results", type=Path, help="add a line of JSON for each scenario to this file")
-    parser.add_argument("--score", type=Path, help=f"only print the table of {_PAGE} with the results of a file added")
+    parser.add_argument("--score", type=Path, help="only count a file of results")
     asked = parser.parse_args()
     if asked.score:
-        _print(score(map(json.loads, asked.score.read_text().splitlines()), Path(_PAGE).read_text()))
+        _print(score(map(json.loads, asked.score.read_text().splitlines())))
         return
     names = asked.fault or list(SCENARIOS)
     if asked.list:
@@ -79,32 +77,18 @@ def table(outcome: Outcome) -> str:
     return "\n".join(rows or [f"| {outcome.scenario} | | no remedy | | {lost or 'nothing'} |"])
 
 
-def score(results: Iterable[dict[str, Any]], page: str = "") -> str:
-    """Return a row for each scenario: how often it ran, and how often all was healed and nothing lost.
-
-    The rounds in the table of ``page`` are counted too; of a scenario without a new result, its row stays.
-    """
+def score(results: Iterable[dict[str, Any]]) -> str:
+    """Return a row for each scenario: how often it ran, how often all was healed, and how often data was lost."""
     rounds: dict[str, list[dict[str, Any]]] = {}
     for each in results:
         rounds.setdefault(each["scenario"], []).append(each)
-    earlier = {name: cells for name, *cells in _ROW.findall(page)}
-    rows = ["| scenario | remedies of | rounds | healed | data lost | last round |", "|---|---|---|---|---|---|"]
+    rows = ["| scenario | remedies of | rounds | healed | data lost |", "|---|---|---|---|---|"]
     for name in SCENARIOS:
         runs = rounds.get(name, [])
-        codes, *counts, last = earlier.get(name, ("", "0", "0", "0", "not run"))
-        followed = {each["code"] for run in runs for each in run["followed"]} | {*filter(None, codes.split(", "))}
-        total, healed, lost = map(int, counts)
-        total += len(runs)
-        healed += sum(not run["failures"] for run in runs)
-        lost += sum(bool(run["lost"]) for run in runs)
-        if runs:
-            last = _state(runs[-1])
-        rows.append(f"| {name} | {', '.join(sorted(followed))} | {total} | {healed} | {lost} | {last} |")
+        followed = sorted({each["code"] for run in runs for each in run["followed"]})
+        healed, lost = sum(not run["failures"] for run in runs), sum(bool(run["lost"]) for run in runs)
+        rows.append(f"| {name} | {', '.join(followed)} | {len(runs)} | {healed} | {lost} |")
     return "\n".join(rows)
-
-
-def _state(run: dict[str, Any]) -> str:
-    return "data lost" if run["lost"] else "not healed" if run["failures"] else "healed"
 
 
 def _print(text: str) -> None:

@@ -11,7 +11,9 @@ import pytest
 
 from symphony_doctor.api import Check
 from symphony_doctor.engine.built_in_checks import TABLE
+from symphony_doctor.engine.load import load_actions
 from symphony_doctor.reports.check_list import explain_check, list_checks
+from symphony_doctor.workflows.repair import BUILTIN
 
 from .tools import ROOT, tool
 
@@ -93,7 +95,7 @@ def test_every_entry_of_the_specification_is_seen_by_a_rule() -> None:
 
 
 def test_the_links_of_the_documents_lead_somewhere() -> None:
-    for path in (ROOT / "docs").glob("*.md"):
+    for path in (*ROOT.glob("*.md"), ROOT / "benchmarks" / "README.md", *(ROOT / "docs").rglob("*.md")):
         for target, anchor in re.findall(r"\]\(([^)#\s]*)(?:#([a-z0-9-]+))?\)", path.read_text(encoding="utf-8")):
             if target.startswith(("http:", "https:")):
                 continue
@@ -103,3 +105,9 @@ def test_the_links_of_the_documents_lead_somewhere() -> None:
                 headings = re.findall(r"^#+ (.+)$", there.read_text(encoding="utf-8"), re.MULTILINE)
                 slugs = {re.sub(r"[^a-z0-9 -]", "", heading.lower()).replace(" ", "-") for heading in headings}
                 assert anchor in slugs, f"{path.name}: {target}#{anchor}"
+
+
+def test_the_table_of_repairs_has_every_action() -> None:
+    page = (ROOT / "docs" / "repairs.md").read_text(encoding="utf-8")
+    listed = re.findall(r"^\| ([a-z]+\.[a-z-]+) \|", page, re.MULTILINE)
+    assert sorted(listed) == sorted(load_actions([BUILTIN]).actions)

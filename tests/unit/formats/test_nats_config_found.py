@@ -70,7 +70,7 @@ REFUSED_ON_PURPOSE = (
     b"a: 0000-01-01T00:00:00Z",
     b"a: 1\0\nb: 2",
 )
-"""The server takes these; docs/development/fuzzing.md says why the doctor does not."""
+"""The server takes these; docs/limits.md says why the doctor does not."""
 
 
 def read(data: bytes) -> object:
