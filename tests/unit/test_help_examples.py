@@ -1,7 +1,8 @@
-"""Every command shows examples in its help, and each of them is a command line that can be given."""
+"""Every command shows examples in its help. These, and the command lines of the documentation, can be given."""
 
 from __future__ import annotations
 
+import contextlib
 import re
 import shlex
 
@@ -9,6 +10,8 @@ import click
 import pytest
 
 from symphony_doctor.cli.main import COMMANDS, cli
+from symphony_doctor.testing import installed_checks
+from tests.documented import PAGES, block_lines, inline_lines, invocations
 
 
 def examples(command: click.Command) -> list[str]:
@@ -34,6 +37,8 @@ ALL = [(name, line) for name in COMMANDS for line in examples(command_of(name))]
 def parse(line: str) -> None:
     """Parse options and arguments as click does, but for whether files are there."""
     _program, *arguments = shlex.split(line.partition(" | ")[0].partition(" > ")[0])
+    if arguments == ["version"]:
+        arguments = ["--version"]  # the root command does the same, and would print it
     command: click.Command = cli
     context = click.Context(cli)
     while True:
@@ -58,6 +63,28 @@ def test_the_help_of_a_command_has_examples(name: str) -> None:
 @pytest.mark.parametrize(("name", "line"), ALL)
 def test_an_example_can_be_given(name: str, line: str) -> None:
     parse(line)
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_the_command_lines_of_a_page_can_be_given(page: str) -> None:
+    for line in invocations(block_lines(page)):
+        parse(line)
+    for line in invocations(inline_lines(page)):
+        # a sentence may name an option without its value
+        with contextlib.suppress(click.BadOptionUsage):
+            parse(line)
+
+
+def test_command_lines_are_found_in_blocks_in_sentences_and_within_other_commands() -> None:
+    assert {"symphony-doctor demo", "symphony-doctor ok-to-stop node2"} <= set(invocations(block_lines("README.md")))
+    assert "symphony-doctor run --help" in inline_lines("docs/options.md")
+    assert any("--replace" in line and "--temporary-keys" in line for line in block_lines("docs/from-one-to-three.md"))
+
+
+def test_the_tutorial_creates_checks_with_codes_that_are_free() -> None:
+    codes = re.findall(r"checks new (\w+)", "\n".join(block_lines("docs/writing-a-check.md")))
+    assert codes
+    assert not set(codes) & {check.code for check in installed_checks()}
 
 
 @pytest.mark.parametrize(
