@@ -193,9 +193,13 @@ class NodeShell(Struct, frozen=True):
             'cp -p -- "$f" "$t"; cat > "$t"; else cat > "$t"; '
             # in /etc, the directory is root's; the server's own is its working directory
             '[ -z "$3" ] || [ "$(stat -c %u -- "$d")" != 0 ] || d=$3; '
-            'chown "$(stat -c %u:%g -- "$d")" "$t" || :; fi; sync -- "$t" 2>/dev/null || :; mv -f -- "$t" "$f"'
+            'chown "$(stat -c %u:%g -- "$d")" "$t" || :; fi; '
+            # the input ends early if the doctor is killed or its connection is lost
+            '[ "$(wc -c < "$t")" -eq "$4" ] || { rm -f -- "$t"; exit 1; }; '
+            'sync -- "$t" 2>/dev/null || :; mv -f -- "$t" "$f"'
         )
-        await self.run(script, path, kept, str(self.place.working_directory or ""), what=f"write {path}", data=content)
+        working = str(self.place.working_directory or "")
+        await self.run(script, path, kept, working, str(len(content)), what=f"write {path}", data=content)
 
     @staticmethod
     def unfinished(path: str) -> str:
