@@ -7,7 +7,9 @@ placeholder has its name: a client that created the stream again would block the
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +20,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
-from symphony_doctor.remedies.adoption import AdoptionFailed, ServerState, StreamRecord, ask_jetstream
+from symphony_doctor.remedies.adoption import AdoptionFailed, ConsumerRecord, ServerState, StreamRecord, ask_jetstream
 from symphony_doctor.remedies.stream_backup import back_up, last_sequence, restore
 
 _HELD: Final = "_symphony_doctor.held"
@@ -28,7 +30,12 @@ _PAUSE: Final = timedelta(hours=1)
 _IN_FLIGHT: Final = 0.5
 """Seconds for clients to acknowledge what was delivered before the pause."""
 
+_ASSIGNED: Final = 20.0
+"""Seconds after which a consumer that is missing was deleted by a client."""
+
+_POLL: Final = 0.2
 _NOT_FOUND: Final = 10059
+_NO_CONSUMER: Final = 10014
 
 
 class NamedLoss(Struct, frozen=True):
@@ -154,7 +161,7 @@ async def bring_back(client: Client, stream: StreamRecord, path: Path) -> str:
         return f"a client created stream {stream.name} again before it was restored. Its backup is {path}"
     for each in stream.consumers:
         if each.is_durable:
-            await _pause(client, stream.name, each.name, each.config.get("pause_until"))
+            await _resume(client, stream.name, each)
     return ""
 
 
@@ -181,12 +188,27 @@ async def create_consumers(client: Client, stream: StreamRecord) -> None:
                 await ask_jetstream(client, f"CONSUMER.DURABLE.CREATE.{subject}", body)
 
 
-async def _pause(client: Client, stream: str, consumer: str, until: str | None) -> None:
+async def _pause(client: Client, stream: str, consumer: str, until: str | None) -> bool:
+    """Pause a consumer, or end its pause; tell whether it exists."""
     try:
         await ask_jetstream(client, f"CONSUMER.PAUSE.{stream}.{consumer}", {"pause_until": until})
     except AdoptionFailed as error:
-        if error.code != 10014:  # noqa: PLR2004 - a client deleted the consumer
+        if error.code != _NO_CONSUMER:
             raise
+        return False
+    return True
+
+
+async def _resume(client: Client, stream: str, consumer: ConsumerRecord) -> None:
+    """End the pause of ``hold``. A cluster confirms a restore before it has assigned the consumers."""
+    wanted, until = consumer.config.get("pause_until"), time.monotonic() + _ASSIGNED
+    while time.monotonic() < until:
+        if await _pause(client, stream, consumer.name, wanted):
+            with suppress(AdoptionFailed):
+                info = await ask_jetstream(client, f"CONSUMER.INFO.{stream}.{consumer.name}", {})
+                if info["config"].get("pause_until") == wanted:
+                    return
+        await asyncio.sleep(_POLL)
 
 
 async def stream_info(client: Client, stream: str) -> dict[str, Any] | None:

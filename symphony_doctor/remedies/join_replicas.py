@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -20,11 +20,14 @@ from symphony_doctor.remedies.join_memory import stream_info
 from symphony_doctor.remedies.join_record import JoinRecord
 from symphony_doctor.remedies.join_site import Site, Tell, together, with_own_data
 from symphony_doctor.remedies.ledger import Ledger, Servers, take_record
-from symphony_doctor.safety.ledger import Record, StreamCopy
+from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 from symphony_doctor.safety.preflight import Change, Room, preflight
 
 _PATIENCE: Final = 30.0
 """Seconds in which the meta leader learns how much room the new nodes have."""
+
+_RETRY: Final = 90.0
+"""Seconds in which a stream tries again to reach an origin whose account was loaded after its own."""
 
 _ANSWER: Final = 10.0
 _REPORT: Final = 10.0
@@ -59,6 +62,14 @@ def recorded(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[Strea
             consumers = tuple(replace(it, created="") for it in copy.consumers)
             found.append(replace(copy, created="", consumers=consumers) if is_carried else copy)
     return tuple(found)
+
+
+async def compare_with_earlier(ledger: Ledger, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
+    """Compare streams with a record from before their server restarted."""
+    found = await ledger.compare(record, replicas)
+    if found and all(each.kind is Kind.STALLED for each in found):
+        return await replace(ledger, seconds=_RETRY).compare(record, replicas)
+    return found
 
 
 def ledger_of(client: Client, system: Client, servers: int, tell: Tell) -> Ledger:
@@ -131,7 +142,7 @@ class Replication:
             differences = await ledger.verify(replace(record, streams=tuple(whole)), replicas)
             names = {each.name for each in whole} - {each.stream for each in differences}
             earlier = recorded(site.record, (before[account, name] for name in names if (account, name) in before))
-            differences += await ledger.compare(Record(account, earlier, record.full), replicas)
+            differences += await compare_with_earlier(ledger, Record(account, earlier, record.full), replicas)
             found.extend(dict.fromkeys(f"account {account}: {each.text}" for each in differences))
 
         def skipped(own: Collection[StreamRecord]) -> None:

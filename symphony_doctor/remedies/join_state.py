@@ -147,12 +147,15 @@ async def write_state(shell: NodeShell, folder: str, files: Mapping[str, bytes],
             archive.addfile(member, io.BytesIO(content))
     script = (
         'set -e; umask 077; p="$1.part"; rm -rf -- "$p"; t=$p; while [ ! -e "${t%/*}/" ]; do t=${t%/*}; done; '
-        'mkdir -p -- "$p"; tar -C "$p" -xmf -; chown -R "$(stat -L -c %u:%g -- "${t%/*}/")" "$t" || :; '
+        'mkdir -p -- "$p"; tar -C "$p" -xmf -; [ -f "$p/$3" ]; '
+        'chown -R "$(stat -L -c %u:%g -- "${t%/*}/")" "$t" || :; '
         '[ -z "$(find -L "${t%/*}/" -prune -user 0 -perm -020)" ] || chmod -R g+rwX "$t"; '
         'sync -f -- "$p" 2>/dev/null || :; if [ -e "$1" ]; then k=$2; while [ -e "$k" ]; do k="$k-again"; done; '
         'mkdir -p -- "${k%/*}"; mv -- "$1" "$k"; fi; mv -- "$p" "$1"'
     )
-    await shell.run(script, folder, kept, what=f"write {folder}", data=packed.getvalue(), seconds=_SECONDS)
+    # without the last file, the input has ended early
+    last = f"{GROUP}/{[*files][-1]}"
+    await shell.run(script, folder, kept, last, what=f"write {folder}", data=packed.getvalue(), seconds=_SECONDS)
 
 
 async def restore_missing(shell: NodeShell, saved: str, store: str) -> tuple[str, ...]:

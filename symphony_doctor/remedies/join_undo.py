@@ -15,7 +15,15 @@ from symphony_doctor.remedies import scaling
 from symphony_doctor.remedies.adoption import StreamRecord, ask_jetstream, read_state, read_streams
 from symphony_doctor.remedies.join_memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.remedies.join_record import Phase
-from symphony_doctor.remedies.join_replicas import ReadRoom, ledger_of, present, recorded, vanished, without_room
+from symphony_doctor.remedies.join_replicas import (
+    ReadRoom,
+    compare_with_earlier,
+    ledger_of,
+    present,
+    recorded,
+    vanished,
+    without_room,
+)
 from symphony_doctor.remedies.join_site import JoinFailed, Site, together, with_own_data
 from symphony_doctor.remedies.join_state import read_metafiles, restore_missing
 from symphony_doctor.remedies.ledger import Ledger, take_record
@@ -31,12 +39,20 @@ _MOVED: Final = 60.0
 
 
 async def losses_of_undo(site: Site) -> list[NamedLoss]:
-    """Return what the restart of the primary as a single instance destroys."""
+    """Return what is lost when the streams move to the primary, and it restarts as a single instance."""
     if not await site.is_up():
         return []
     async with site.system() as system:
         state = await site.state(system)
-        return list(restart_losses(await _served(site, system), state, "")) if state.is_clustered else []
+        streams = await _served(site, system) if state.is_clustered else ()
+    return [
+        *restart_losses(streams, state, ""),
+        *(
+            NamedLoss(each.name, f"Stream {each.name} can skip messages that its sources receive during the undo")
+            for each in streams
+            if each.config.get("sources") and each.config["num_replicas"] > 1
+        ),
+    ]
 
 
 async def _served(site: Site, system: Client) -> tuple[StreamRecord, ...]:
@@ -214,7 +230,7 @@ async def leave(site: Site) -> None:
             kept = [each for each in own if each.key in served]
             ledger = ledger_of(client, system, 1, site.tell)
             before = Record(own[0].account, recorded(record, kept), (await take_record(ledger.account, "", ())).full)
-            found = await ledger.compare(before, {each.name: 1 for each in kept})
+            found = await compare_with_earlier(ledger, before, {each.name: 1 for each in kept})
             record.lost += [f"account {own[0].account}: {each.text}" for each in found]
 
         served = {each.key for each in await read_streams(system, site.server_name)}

@@ -88,7 +88,7 @@ async def plan_join(
     files = await read_nodes(shells, addresses)
     if access is None:
         return JoinPlan(plan_nodes(files))
-    state, leader, streams = await _primary(files[0], access)
+    state, leader, streams = await _primary(files[0], access, replaced)
     members = _members(files, state, leader, replaced)
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size, inherits = 0, False
@@ -198,7 +198,7 @@ def _lost_members(primary: str, cluster: Cluster) -> dict[str, str]:
 
 
 async def _primary(
-    files: NodeFiles, access: JoinAccess
+    files: NodeFiles, access: JoinAccess, replaced: Sequence[str]
 ) -> tuple[ServerState, ServerState | None, tuple[StreamRecord, ...]]:
     """Ask the primary's server. Raises ``InputError`` where it does not answer."""
     found = await find_endpoint(files.client, access)
@@ -211,6 +211,10 @@ async def _primary(
             if state is None:
                 raise InputError(f"{name} does not report its state. Use system-account credentials for --creds")
             leader = await read_state(system, state.leader) if state.leader else None
+            if leader is not None:
+                # it calls a peer current for some seconds after a kill
+                dead = [each for each in leader.peers if each in replaced and await read_state(system, each) is None]
+                leader = replace(leader, peers=tuple(each for each in leader.peers if each not in dead))
             if leader is not None and len(leader.peers) < leader.size // 2:
                 # a leader notices only after a while that it has lost the quorum
                 state, leader = replace(state, leader=""), None

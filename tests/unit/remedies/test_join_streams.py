@@ -16,7 +16,7 @@ from symphony_doctor.remedies.adoption import ConsumerRecord, ServerState, Strea
 from symphony_doctor.remedies.join_memory import restart_losses
 from symphony_doctor.remedies.join_record import Phase, RecordFile
 from symphony_doctor.remedies.join_state import ChangedMeanwhile, as_stopped, assets, digests, write_state
-from symphony_doctor.remedies.node_shell import NodeShell
+from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 _CREATED = "2026-01-02T03:04:05.123456789Z"
@@ -122,6 +122,24 @@ def test_the_server_can_write_its_first_state(tmp_path: Path, owner: tuple[int, 
     for path in (tmp_path / "storage", *(tmp_path / "storage").rglob("*")):
         status = path.stat()
         assert (status.st_uid, status.st_gid, status.st_mode & mode & 0o660) == (*owner, mode & 0o660), path
+
+
+def test_input_that_ends_early_replaces_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The shell on a node outlives a doctor that is killed."""
+    run = NodeShell.run
+
+    async def cut_off(shell: NodeShell, script: str, *arguments: str, **options: Any) -> bytes:  # noqa: ANN401
+        return await run(shell, script, *arguments, **{**options, "data": options["data"][:1024]})
+
+    monkeypatch.setattr(NodeShell, "run", cut_off)
+    shell = NodeShell("node1", NodeDirectory(tmp_path), dict(os.environ), "true")
+    (tmp_path / "nats.config").write_text("old")
+    with pytest.raises(NodeFailed):
+        asyncio.run(shell.write(str(tmp_path / "nats.config"), bytes(2000), ""))
+    with pytest.raises(NodeFailed):
+        asyncio.run(write_state(shell, str(tmp_path / "_js_"), {"a": b"1", "b": b"2"}, str(tmp_path / "kept")))
+    assert (tmp_path / "nats.config").read_text() == "old"
+    assert not (tmp_path / "_js_").exists()
 
 
 def _stored(tmp_path: Path, **more: object) -> RecordFile:
