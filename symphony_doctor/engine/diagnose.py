@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from symphony_doctor import __version__
+from symphony_doctor.engine.expiry import certificate_expiries, jwt_expiries
 from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.mute import mute
 from symphony_doctor.engine.overview import overview_of
@@ -61,6 +62,8 @@ def diagnose(
             for each in (node.nats_config, node.symphony_config)
         ),
         access=tuple(replace(each, account=_account_name(cluster, each.account)) for each in cluster.access),
+        certificates=certificate_expiries(cluster),
+        jwts=jwt_expiries(cluster),
     )
     return mute(report, rules, judging.mutes)
 

@@ -103,6 +103,24 @@ class CustomThreshold(Struct, frozen=True):
     usual: float
 
 
+class CertificateExpiry(Struct, frozen=True):
+    """The end of the certificate of a port in Unix seconds. ``is_live``: the server uses it; else it is in a file."""
+
+    node: str
+    port: str
+    is_live: bool
+    at: float
+
+
+class JwtExpiry(Struct, frozen=True):
+    """The end of a JWT in Unix seconds. ``kind`` is operator, account or user, and ``subject`` its public key."""
+
+    kind: str
+    subject: str
+    name: str
+    at: float
+
+
 class MuteState(StrEnum):
     """State of a mute.
 
@@ -165,6 +183,9 @@ class Report(Struct, frozen=True):
     """the arguments of the command that would see what this run could not"""
     differences: tuple[str, ...] = ()
     """what differs from the state before a repair, in a sentence each: no check can see that afterwards"""
+    certificates: tuple[CertificateExpiry, ...] = ()
+    jwts: tuple[JwtExpiry, ...] = ()
+    """of the JWTs that expire"""
 
     @property
     def applicable(self) -> tuple[CheckResult, ...]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Gauge, generate_latest
@@ -13,12 +13,14 @@ from symphony_doctor.reports._summary import muted_by
 from symphony_doctor.reports._words import one_line
 
 _FINDING: Final = ("code", "name", "severity", "kind", "subject")
+_LATEST: Final = 2**63
 
 
 def to_prometheus(report: Report) -> str:
     """Render a report as gauges; every series has the label ``cluster``.
 
     ``symphony_doctor_healthy`` is 1 where nothing above info was found and all that was asked for could be had.
+    Whether the access shows every node is in ``symphony_doctor_partial`` alone.
     ``symphony_doctor_finding`` is 1 for each root cause, and gone when it is. What is muted is in none of these, but in
     ``symphony_doctor_muted_finding``; that and its kin are there where there are mutes.
     """
@@ -29,9 +31,14 @@ def to_prometheus(report: Report) -> str:
         return Gauge(f"symphony_doctor_{name}", text, ("cluster", *labels), registry=registry)
 
     worst = max((found.severity for found in report.findings), default=Severity.INFO)
-    well = worst is Severity.INFO and not (report.is_unproven or report.is_partial or report.problems)
+    well = worst is Severity.INFO and bool(report.nodes) and not (report.is_unproven or report.problems)
     gauge("healthy", "1 if no finding is above info and all requested data was read.").labels(cluster).set(well)
     gauge("unproven", "1 if requested data could not be read.").labels(cluster).set(report.is_unproven)
+    gauge("partial", "1 if the access does not show the state of every node.").labels(cluster).set(report.is_partial)
+    sources = gauge("node_source", "A source from which a node was read.", "node", "source")
+    for node in report.nodes:
+        for source in node.sources:
+            sources.labels(cluster, one_line(node.name), source).set(1)
     gauge("run_timestamp_seconds", "Time of the diagnosis.").labels(cluster).set(report.generated_at)
     gauge("nodes", "Number of known nodes.").labels(cluster).set(len(report.nodes))
     rules = gauge("rules", "Number of checks by status.", "status")
@@ -41,8 +48,21 @@ def to_prometheus(report: Report) -> str:
     for severity in Severity:
         findings.labels(cluster, severity.word).set(report.count(severity))
     roots = gauge("finding", "A finding that is a root cause.", *_FINDING)
+    details = gauge("finding_info", "A finding that is a root cause, with its account.", *_FINDING, "account", "id")
     for found in report.roots:
         roots.labels(cluster, *_labels(found)).set(1)
+        details.labels(cluster, *_labels(found), one_line(_account(found)), one_line(found.id)).set(1)
+    _set_earliest(
+        gauge("certificate_expiry_timestamp_seconds", "Time at which a certificate expires.", "node", "port", "source"),
+        (
+            ((cluster, each.node, each.port, "server" if each.is_live else "file"), each.at)
+            for each in report.certificates
+        ),
+    )
+    _set_earliest(
+        gauge("jwt_expiry_timestamp_seconds", "Time at which a JWT expires.", "kind", "subject", "name"),
+        (((cluster, each.kind, each.subject, each.name), each.at) for each in report.jwts),
+    )
     if report.mutes:
         gauge("muted_findings", "Number of muted findings, including related findings.").labels(cluster).set(
             len(report.muted)
@@ -54,6 +74,18 @@ def to_prometheus(report: Report) -> str:
         for found, _, _ in muted_by(report):
             muted.labels(cluster, *_labels(found)).set(1)
     return generate_latest(registry).decode()
+
+
+def _set_earliest(gauge: Gauge, times: Iterable[tuple[tuple[str, ...], float]]) -> None:
+    """Set each series to the earliest of its times: nodes can have different JWTs of one operator."""
+    for labels, at in sorted(times, key=lambda each: (each[0], -each[1])):
+        # a JWT can claim a time that no float holds
+        gauge.labels(*map(one_line, labels)).set(max(-_LATEST, min(at, _LATEST)))
+
+
+def _account(found: ReportedFinding) -> str:
+    subject = found.finding.subject
+    return subject.name if subject.kind == "account" else subject.account or ""
 
 
 def _labels(found: ReportedFinding) -> Iterator[str]:

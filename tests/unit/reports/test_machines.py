@@ -13,8 +13,11 @@ from markdown_it import MarkdownIt
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
+from symphony_doctor import testing
+from symphony_doctor.api import Certificate, Located, Port, PortCertificate, Seen
+from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity, Subject
-from symphony_doctor.model.report import Report, Status
+from symphony_doctor.model.report import NodeCoverage, Report, Status
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.junit import to_junit
 from symphony_doctor.reports.markdown import to_markdown, to_paste
@@ -128,6 +131,43 @@ def test_prometheus_tells_counts_and_roots() -> None:
     }
     assert series(BROKEN, "finding", **labels) == 1
     assert sum(name == "symphony_doctor_finding" for name, _ in samples(BROKEN)) == len(BROKEN.roots)
+
+
+def test_prometheus_tells_health_and_coverage_apart() -> None:
+    greeted = builder.report(nodes=(NodeCoverage("node1", ("info",), ()),))
+    assert (series(greeted, "healthy"), series(greeted, "partial")) == (1, 1)
+    assert series(greeted, "node_source", node="node1", source="info") == 1
+    assert series(builder.report(), "partial") == 0
+
+
+def test_prometheus_tells_streams_of_one_name_apart_by_account() -> None:
+    one = builder.found("A", "a", "t")
+    both = [
+        replace(one, id=key, finding=replace(one.finding, subject=Subject("stream", "S", key))) for key in ("AA", "AB")
+    ]
+    found = samples(builder.report(*both))
+    assert [dict(labels)["account"] for name, labels in found if name.endswith("_finding_info")] == ["AA", "AB"]
+    assert ["account" in dict(labels) for name, labels in found if name.endswith("_finding")] == [False]
+
+
+def test_prometheus_tells_when_certificates_and_jwts_expire() -> None:
+    cluster = testing.healthy()
+    shown = [
+        PortCertificate(Port.ROUTE, "here", Seen(Certificate("s", "i", None, None, end), "here"), live)
+        for end, live in ((2e9, True), (3e9, False))
+    ]
+    cluster = testing.changed(cluster, "node2", certificates=Seen(tuple(shown), "here"))
+    account, *others = cluster.accounts
+    ending = replace(account, token=replace(account.token, expires_at=2_100_000_000))
+    user = replace(account.token, kind="user", subject="U", name="app")
+    given = tuple(Located(replace(user, expires_at=end), "file") for end in (7, 5, 10**400))
+    cluster = replace(cluster, name="symphony", accounts=(ending, *others), credentials=Seen(given, "file"))
+    report = diagnose((), cluster)
+    metric = "certificate_expiry_timestamp_seconds"
+    assert series(report, metric, node="node2", port="route", source="server") == 2e9
+    assert series(report, metric, node="node2", port="route", source="file") == 3e9
+    jwts = {dict(labels)["subject"]: at for (name, labels), at in samples(report).items() if "_jwt_expiry_" in name}
+    assert jwts == {account.key: 2_100_000_000, "U": 5}
 
 
 def test_prometheus_healthy_only_where_it_is_proven() -> None:
