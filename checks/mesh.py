@@ -88,7 +88,7 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield Finding(
             title=f"{one.name} and {other.name} have no route to each other",
             detail="Both servers are up, but streams led by one of them do not replicate to the other.",
-            subject=Subject("route", f"{one.name} <-> {other.name}"),
+            subject=_route(one, other),
             nodes=(one.name, other.name),
             evidence=(*_routes_of(one, (other,)), *_routes_of(other, (one,))),
             remedies=(
@@ -119,7 +119,12 @@ def _isolated(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
             ),
             _restart(node),
         ),
+        former_subjects=tuple(_route(node, each) for each in others),
     )
+
+
+def _route(one: Node, other: Node) -> Subject:
+    return Subject("route", " <-> ".join(sorted((one.name, other.name))))
 
 
 def _routes_of(node: Node, wanted: Iterable[Node]) -> Iterator[EvidenceEntry]:

@@ -6,14 +6,14 @@ it explains, is worse than it was when it was muted: what is muted once is not m
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, date, datetime
 from fnmatch import fnmatchcase
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.report import MuteResult, MuteState, Report, ReportedFinding, Status
 
@@ -26,9 +26,8 @@ def mute(report: Report, checks: Iterable[Check], mutes: Iterable[Mute]) -> Repo
     usual = {check.code: check.severity for check in checks}
     day = datetime.fromtimestamp(report.generated_at, UTC).date()
     trees = _Trees(report.findings)
-    done = tuple(
-        _apply(each, each.severity or usual.get(each.code, Severity.INFO), report, trees, day) for each in every
-    )
+    limits = {each: each.severity or usual.get(each.code, Severity.INFO) for each in every}
+    done = tuple(_apply(each, limits, report, trees, day) for each in every)
     gone = {item.id for each in done for id_ in each.findings for item in trees.below(id_)}
     return replace(
         report,
@@ -59,8 +58,14 @@ class _Trees:
             pending += fresh
 
 
-def _apply(each: Mute, limit: Severity, report: Report, trees: _Trees, day: date) -> MuteResult:
-    found = [item for item in report.findings if _is_meant(each, item)]
+def _apply(each: Mute, limits: Mapping[Mute, Severity], report: Report, trees: _Trees, day: date) -> MuteResult:
+    limit = limits[each]
+    found = [
+        item
+        for item in report.findings
+        if item.code == each.code
+        and (_is_meant(each, item.finding.subject) or _is_meant_with_others(each, item, limits, trees, day))
+    ]
     if day > each.until:
         return MuteResult(each, MuteState.EXPIRED, limit, (), tuple(item.id for item in found))
     if not found:
@@ -78,13 +83,20 @@ def _apply(each: Mute, limit: Severity, report: Report, trees: _Trees, day: date
     )
 
 
-def _is_meant(each: Mute, item: ReportedFinding) -> bool:
-    subject = item.finding.subject
+def _is_meant_with_others(
+    each: Mute, item: ReportedFinding, limits: Mapping[Mute, Severity], trees: _Trees, day: date
+) -> bool:
+    """Tell whether a mute is for a former subject of a finding, and mutes that still apply are for all the others."""
+    former = item.finding.former_subjects
+    if not any(_is_meant(each, subject) for subject in former):
+        return False
+    worst = max(below.severity for below in trees.below(item.id))
+    valid = [other for other in limits if other.code == item.code and day <= other.until and worst <= limits[other]]
+    return all(any(_is_meant(other, subject) for other in (each, *valid)) for subject in former)
+
+
+def _is_meant(each: Mute, subject: Subject) -> bool:
     account = subject.name if subject.kind == "account" else subject.account
     # brackets are no pattern: they stand in addresses
     pattern = each.object.replace("[", "[[]")
-    return (
-        item.code == each.code
-        and (each.account is None or each.account == account)
-        and fnmatchcase(subject.name, pattern)
-    )
+    return (each.account is None or each.account == account) and fnmatchcase(subject.name, pattern)

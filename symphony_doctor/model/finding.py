@@ -105,6 +105,8 @@ class Finding(Struct, frozen=True):
     """the evidence excludes every other cause: no other finding explains it"""
     decision: str = ""
     """what only a person can decide before it is repaired, in an imperative sentence without a full stop"""
+    former_subjects: tuple[Subject, ...] = ()
+    """those of the findings that an earlier release reported in its place: mutes and baselines of all these apply"""
 
 
 class Gap(Struct, frozen=True):

@@ -39,7 +39,7 @@ class Comparison(Struct, frozen=True):
 
 def compare(before: ReportV1, after: ReportV1) -> Comparison:
     """Compare by the ids of findings, which are the same for the same problem in every run."""
-    old = {each.id: each for each in (*before.findings, *before.muted)}
+    old = _by_present_id((*before.findings, *before.muted), (*after.findings, *after.muted))
     now = {each.id: each for each in after.findings}
     decided = {each.code for each in after.checks if each.status in {"passed", "failed"}}
     # what is muted now is there all the same
@@ -55,6 +55,20 @@ def compare(before: ReportV1, after: ReportV1) -> Comparison:
         unknown=tuple(each for each in left if each.code not in decided),
         undecided=tuple(sorted(could - decided)),
     )
+
+
+def _by_present_id(before: Iterable[FindingV1], after: Iterable[FindingV1]) -> dict[str, FindingV1]:
+    """Return earlier findings by id. Those that are all the former subjects of a present finding count as that one."""
+    old = {each.id: each for each in before}
+    by_subject = {(each.code, each.subject): each for each in old.values()}
+    for now in after:
+        keys = [(now.code, subject) for subject in now.former_subjects]
+        if keys and now.id not in old and all(key in by_subject for key in keys):
+            former = [by_subject[key] for key in keys]
+            for each in former:
+                old.pop(each.id, None)
+            old[now.id] = max(former, key=_severity)
+    return old
 
 
 def list_comparison(before: ReportV1, after: ReportV1, found: Comparison) -> str:

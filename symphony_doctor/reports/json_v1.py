@@ -211,6 +211,7 @@ class FindingV1(Struct, frozen=True):
     cause: str | None
     remedies: list[RemedyV1]
     docs: str
+    former_subjects: list[SubjectV1] = field(default_factory=list)
 
 
 class SinceV1(Struct, frozen=True):
@@ -350,6 +351,7 @@ def _finding(found: ReportedFinding) -> FindingV1:
         cause=writable_or_none(found.cause),
         remedies=[_remedy(remedy) for remedy in finding.remedies],
         docs=writable(found.docs),
+        former_subjects=[_subject(each) for each in finding.former_subjects],
     )
 
 
@@ -376,6 +378,8 @@ def _members(value: object) -> dict[str, object]:
     if not isinstance(value, Struct):
         raise TypeError(f"{type(value).__name__} is not part of a report")
     members = {name: getattr(value, name) for name in value.__struct_fields__}
+    if isinstance(value, FindingV1) and not value.former_subjects:
+        del members["former_subjects"]
     if isinstance(value, ReportV1):
         # a report without these is as it always was
         there = {
