@@ -136,6 +136,9 @@ from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_
 VERSION = 6
 """Raised with each addition that a rule may rely on; what an older version had stays. See docs/writing-a-check.md."""
 
+Hands = ActionIO
+"""The name in version 1."""
+
 T = TypeVar("T")
 
 
@@ -258,6 +261,7 @@ __all__ = [
     "Forwarding",
     "Gap",
     "Greeting",
+    "Hands",
     "Health",
     "HeldStream",
     "IngressRoute",

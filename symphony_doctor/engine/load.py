@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
+import inspect
 import pkgutil
 import sys
 from collections.abc import Iterable, Iterator
@@ -22,8 +23,9 @@ from msgspec.structs import replace
 from symphony_doctor import api
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe_exception
 from symphony_doctor.engine.providers import Provider
-from symphony_doctor.model.action import Action
+from symphony_doctor.model.action import Action, RepairRefused
 from symphony_doctor.model.check import Check
+from symphony_doctor.model.earlier_api import adapted_action
 
 DEADLINE = 10.0
 """Seconds of CPU time that the import of one module of rules may take."""
@@ -104,8 +106,8 @@ def load_actions(providers: Iterable[Provider], *, deadline: float = DEADLINE) -
                     continue
                 taken = actions.get(value.name)
                 if taken is None:
-                    actions[value.name] = replace(value, origin=provider.origin)
-                elif taken.apply is not value.apply:
+                    actions[value.name] = replace(adapted_action(value, RepairRefused), origin=provider.origin)
+                elif inspect.unwrap(taken.apply) is not inspect.unwrap(value.apply):
                     broken.append(
                         LoadFailure(provider.origin, f"action {value.name} already belongs to {taken.origin}")
                     )

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe, log_traceback
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind
+from symphony_doctor.model.earlier_api import results_of, with_shell_lines
 from symphony_doctor.model.evidence import EvidenceMissing, Missing, Reason, State
 from symphony_doctor.model.finding import Finding, Gap
 from symphony_doctor.model.report import CheckResult, Status
@@ -136,10 +137,10 @@ def _run_one(rule: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Sa
     most = max(MOST_FINDINGS, 2 * len(cluster.streams))
     began = time.perf_counter()
     try:
-        for said in rule(cluster, **thresholds):
+        for said in results_of(rule, cluster, thresholds):
             sound = _sound(said)
             if isinstance(sound, Finding):
-                findings.append(_interned(sound, parts))
+                findings.append(_interned(with_shell_lines(sound, rule), parts))
             else:
                 gaps.append(sound)
             if len(findings) + len(gaps) > most:

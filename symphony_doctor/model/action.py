@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
+from symphony_doctor.model.earlier_api import Version1Arguments
 from symphony_doctor.model.finding import Risk
 
 
@@ -167,7 +168,7 @@ ApplyFunction: TypeAlias = Callable[[Step, ActionIO], Awaitable[str]]
 UndoFunction: TypeAlias = Callable[[Step, Mapping[str, Any], ActionIO], Awaitable[str]]
 
 
-class Action(Struct, frozen=True):
+class Action(Struct, frozen=True, metaclass=Version1Arguments):
     """A kind of repair, apart from the rules that propose it.
 
     ``plan`` is pure: parameters and snapshot to steps, or why not. ``apply`` makes one step and says in

@@ -12,6 +12,7 @@ from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
+from symphony_doctor.model.earlier_api import Version1Arguments
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, OperatorIdentity, Preloaded, Token
 from symphony_doctor.model.instance import Instance
@@ -124,7 +125,7 @@ class HeldStream(Struct, frozen=True, gc=False):
     is_assigned: bool = False
 
 
-class Node(Struct, frozen=True):
+class Node(Struct, frozen=True, metaclass=Version1Arguments):
     """A member of the cluster: what its files, its server and the network say of it.
 
     The first block is gathered as it is, the second is merged by ``assemble`` from all sources:
@@ -264,7 +265,7 @@ class Node(Struct, frozen=True):
         return self.running.value.loading if isinstance(self.running, Seen) else ()
 
 
-class Cluster(Struct, frozen=True):
+class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
     """Everything that was seen of a cluster at ``observed_at`` (Unix seconds).
 
     ``streams``, ``accounts`` and ``symphony_account`` follow from the nodes' evidence: streams sorted by account and

@@ -117,6 +117,8 @@ class Command(Struct, frozen=True):
     """it keeps running for the commands after it, which wait a moment for its start"""
     discards: Discard | None = None
     """the copies of streams that it moves aside or deletes"""
+    is_shell_line: bool = False
+    """its one argument is a line from the source of a check for version 1 of the API: it is shown, and never run"""
 
 
 WAIT_HEALTHY: Final = Command(
@@ -252,6 +254,8 @@ def _comment(text: str, most: int = _LONGEST_SHOWN) -> str:
 
 def _shell(command: Command) -> str:
     """Return a command as one line for sh, bash, zsh and fish."""
+    if command.is_shell_line:
+        return command.arguments[0]
     redirection = "" if command.input is None else f" < {_join((command.input,))}"
     line = f"{_join(command.arguments)}{redirection}"
     if command.in_background:

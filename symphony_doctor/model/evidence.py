@@ -6,6 +6,7 @@ from typing import Generic, Never, TypeAlias, TypeVar
 
 from msgspec import Struct
 
+from symphony_doctor.model.earlier_api import Version1Arguments
 from symphony_doctor.model.reason import Reason, State, sentence
 
 __all__ = ["NOT_ASKED", "Evidence", "EvidenceMissing", "Missing", "Reason", "Seen", "State"]
@@ -37,7 +38,7 @@ class Seen(Struct, Generic[T_co], frozen=True):
         return self.value
 
 
-class Missing(Struct, frozen=True):
+class Missing(Struct, frozen=True, metaclass=Version1Arguments):
     """A value that could not be looked at.
 
     ``where`` is the address, the path or the request. ``reason`` is the exact cause where code depends on it, and

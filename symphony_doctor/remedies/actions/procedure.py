@@ -75,7 +75,7 @@ class Replaced(Struct, frozen=True):
 
 def is_procedure(remedy: Remedy) -> bool:
     """Tell whether a remedy is more than looks, one action or a restart: a change on nodes, or a wait."""
-    commands = [each for each in remedy.commands if isinstance(each, Command)]
+    commands = [each for each in remedy.commands if isinstance(each, Command) and not each.is_shell_line]
     if remedy.action is not None or not commands or len(commands) < len(remedy.commands):
         return False
     # servers repair some faults by themselves, and a repair waits for that

@@ -1,0 +1,240 @@
+"""Adapters for checks and actions that were written for version 1 of the API. Later versions need none.
+
+The classes of the model use this module, so it imports them for annotations alone.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from functools import cache, wraps
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from msgspec import Struct, StructMeta, structs
+
+from symphony_doctor.model.command import Command
+
+if TYPE_CHECKING:
+    from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
+    from symphony_doctor.model.check import Check
+    from symphony_doctor.model.cluster import Cluster
+    from symphony_doctor.model.finding import Finding, Gap
+
+T = TypeVar("T")
+S = TypeVar("S", bound=Struct)
+
+_RENAMED: Final = {"Missing": {"why": "detail"}}
+"""Keyword arguments of version 1, and the fields that they set, by class."""
+
+_INSERTED: Final = {
+    "Action": {"repairs_identity"},
+    "Cluster": {"foreign_servers"},
+    "Node": {"lost_clients", "disk_waits", "cpu_throttling", "memory_use", "pod"},
+}
+"""Fields that later versions put between those of version 1, by class. Add new fields at the end instead."""
+
+_LITERAL: Final = r"[\w@%+=:,./ -]"
+"""A character that means the same to every shell, in quotation marks and outside them."""
+
+_NEEDS_NO_SHELL: Final = rf"""#.*|(?:{_LITERAL}|'[^']*'|"[^"$`\\]*")*"""
+_PLACEHOLDER: Final = r"(?<!\$)\{\w*\}|%[sd]"
+_HOLE: Final = "\0"
+
+
+def _declared(namespace: Mapping[str, Any]) -> object:
+    """Return ``API_VERSION`` of a module or of a package above it; ``None`` where there is none."""
+    name = str(namespace.get("__name__", ""))
+    while "API_VERSION" not in namespace and "." in name:
+        name = name.rpartition(".")[0]
+        namespace = getattr(sys.modules.get(name), "__dict__", {})
+    return namespace.get("API_VERSION")
+
+
+def _namespace(function: Callable[..., object]) -> Mapping[str, Any]:
+    return getattr(inspect.unwrap(function), "__globals__", {})
+
+
+def _may_be_version_1(function: Callable[..., object]) -> bool:
+    namespace = _namespace(function)
+    return not str(namespace.get("__name__")).startswith("symphony_doctor.") and _declared(namespace) in {1, None}
+
+
+class Version1Arguments(StructMeta):
+    """Metaclass of the structs whose constructor also takes the arguments of version 1."""
+
+    def __call__(cls, *values: Any, **named: Any) -> Any:  # noqa: ANN401, N805 - a metaclass
+        """Create a value. Positional arguments have the order of the version that the caller's module declares."""
+        fields, inserted = cls.__struct_fields__, _INSERTED.get(cls.__name__)
+        is_ambiguous = inserted is not None and not inserted.isdisjoint(fields[: len(values)])
+        if inserted and is_ambiguous and _declared(sys._getframe(1).f_globals) == 1:  # noqa: SLF001 - the caller
+            order = [each for each in fields if each not in inserted][: len(values)]
+            return super().__call__(**dict(zip(order, values, strict=True)), **named)
+        return super().__call__(*values, **(_renamed(cls, named) if named else named))
+
+    @property
+    def __signature__(cls) -> inspect.Signature:  # noqa: N805 - a metaclass
+        """Return the fields, and the earlier keywords behind them."""
+        own: inspect.Signature = vars(StructMeta)["__signature__"].__get__(cls)
+        earlier = (
+            own.parameters[field].replace(name=name, kind=inspect.Parameter.KEYWORD_ONLY)
+            for name, field in _RENAMED.get(cls.__name__, {}).items()
+        )
+        return own.replace(parameters=(*own.parameters.values(), *earlier))
+
+
+def _renamed(kind: type, named: dict[str, Any]) -> dict[str, Any]:
+    names = _RENAMED.get(kind.__name__, {}) if isinstance(kind, Version1Arguments) else {}
+    return {names.get(name, name): value for name, value in named.items()}
+
+
+def replace(struct: S, /, **changes: object) -> S:
+    """Return a copy of a value with other fields."""
+    if "why" in changes and "why" in _RENAMED.get(type(struct).__name__, {}):
+        # these would add to the sentence
+        changes = {"reason": None, "part": "", **changes}
+    return structs.replace(struct, **_renamed(type(struct), changes))
+
+
+def results_of(rule: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> Iterator[Finding | Gap]:
+    """Run a check. In version 1, nats.config was missing as a whole where its client port was unknown."""
+    if not _may_be_version_1(rule.function):
+        yield from rule(cluster, **thresholds)
+        return
+    adapted = _without_unknown_clients(cluster)
+    try:
+        yield from rule(adapted if _declared(_namespace(rule.function)) == 1 else cluster, **thresholds)
+    except AttributeError as error:
+        # a module that declares no version shows only here that it relies on the port
+        unknown = [now for now, then in zip(adapted.nodes, cluster.nodes, strict=True) if now is not then]
+        if not unknown or error.obj is not None or error.name not in {"host", "port", "where"}:
+            raise
+        unknown[0].nats_config.get()
+
+
+def _without_unknown_clients(cluster: Cluster) -> Cluster:
+    nodes = []
+    for node in cluster.nodes:
+        config = getattr(node.nats_config, "value", None)
+        is_unknown = config is not None and config.client is None
+        nodes.append(structs.replace(node, nats_config=config.unresolved) if config and is_unknown else node)
+    return structs.replace(cluster, nodes=tuple(nodes))
+
+
+def with_shell_lines(finding: Finding, rule: Check) -> Finding:
+    """Return a finding whose commands keep the meaning that strings had in version 1: lines for a shell."""
+    if not any(isinstance(each, str) for remedy in finding.remedies for each in remedy.commands):
+        return finding
+    remedies = (structs.replace(each, commands=_lines(each.commands, rule.function)) for each in finding.remedies)
+    return structs.replace(finding, remedies=tuple(remedies))
+
+
+def _lines(commands: tuple[Command | str, ...], author: Callable[..., object]) -> tuple[Command | str, ...]:
+    if not _may_be_version_1(author):
+        return commands
+    module = str(_namespace(author).get("__name__"))
+    return tuple(_line(each, module) if isinstance(each, str) else each for each in commands)
+
+
+def _line(text: str, module: str) -> Command | str:
+    """Keep shell syntax that is in the source of the check. Any other may be from a name such as ``$(reboot)``."""
+    if re.fullmatch(_NEEDS_NO_SHELL, text) or not text.isprintable():
+        return text
+    if any(each.fullmatch(text) for each in _templates(module)):
+        return Command((text,), is_shell_line=True)
+    return Command((text,), withheld="it contains shell syntax that is not in the source of the check")
+
+
+@cache
+def _templates(module: str) -> tuple[re.Pattern[str], ...]:
+    """Return a pattern for each string in a module and its package, in which inserted values are plain text."""
+    package = f"{module.partition('.')[0]}."
+    modules = [each for name, each in tuple(sys.modules.items()) if f"{name}.".startswith(package)]
+    patterns = []
+    for text in {text for each in modules for text in _strings(each)}:
+        parts = re.split(f"(?:{_PLACEHOLDER}|{_HOLE})+", text)
+        if text.isprintable():
+            patterns.append(re.escape(text))
+        # it must name the program: a sentence such as "{a}; {b}" would match any command
+        if len(parts) > 1 and parts[0].strip():
+            # what shlex.quote returns is plain text too, unless it stands within other quotation marks
+            quoted = "" if re.search(r"""['"`\\#]|\$\(""", text) else r"|(?<!\$)'[^'\\]*'"
+            patterns.append(f"(?:{_LITERAL}{quoted})*".join(map(re.escape, parts)))
+    return tuple(map(re.compile, patterns))
+
+
+def _strings(module: ModuleType) -> Iterator[str]:
+    """Yield the string literals of a module, with ``_HOLE`` for each value that an f-string inserts."""
+    import ast  # noqa: PLC0415 - for shell syntax alone
+
+    try:
+        nodes = list(ast.walk(ast.parse(inspect.getsource(module))))
+    except (OSError, TypeError, SyntaxError):
+        return
+    joined = [each.values for each in nodes if isinstance(each, ast.JoinedStr)]
+    parts = {id(part) for each in joined for part in each}
+    for values in joined:
+        yield "".join(str(part.value) if isinstance(part, ast.Constant) else _HOLE for part in values)
+    for each in nodes:
+        if isinstance(each, ast.Constant) and isinstance(each.value, str) and id(each) not in parts:
+            yield each.value
+
+
+def adapted_action(action: Action, failure: type[Exception]) -> Action:
+    """Return an action that gets ``Hands`` as in version 1 where it expects them, and whose strings are shell lines.
+
+    It raises ``failure`` for a file on another host, which version 1 could not reach.
+    """
+    if not _may_be_version_1(action.apply):
+        return action
+
+    @wraps(action.plan)
+    def plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+        steps = action.plan(parameters, cluster)
+        if not isinstance(steps, tuple):
+            return steps
+        return tuple(structs.replace(each, afterwards=_lines(each.afterwards, action.plan)) for each in steps)
+
+    def with_hands(function: Callable[..., T]) -> Callable[..., T]:
+        return wraps(function)(lambda *given: function(*given[:-1], _Hands(given[-1], failure)))
+
+    namespace = _namespace(action.apply)
+    if "ActionIO" in namespace or not ("Hands" in namespace or _declared(namespace) == 1):
+        return structs.replace(action, plan=plan)
+    undo = with_hands(action.undo) if action.undo is not None else None
+    return structs.replace(action, plan=plan, apply=with_hands(action.apply), undo=undo)
+
+
+class _Hands:
+    """``ActionIO`` whose ``read`` and ``replace`` are not awaited."""
+
+    def __init__(self, action_io: ActionIO, failure: type[Exception]) -> None:
+        self._action_io = action_io
+        self._failure = failure
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._action_io, name)
+
+    def read(self, path: str) -> bytes | None:
+        return _result(self._action_io.read(self._local(path)))
+
+    def replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool = True) -> None:
+        _result(self._action_io.replace(self._local(path), expected, content, keep=keep))
+
+    def _local(self, path: str) -> str:
+        if "://" in path:
+            raise self._failure(f"{path} is not on this machine. An action for version 1 of the API cannot reach it")
+        return path
+
+
+def _result(call: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a coroutine that never waits, as those for local files."""
+    try:
+        call.send(None)
+    except StopIteration as done:
+        result: T = done.value
+        return result
+    call.close()
+    raise RuntimeError("a local file cannot be used without waiting")
