@@ -465,6 +465,8 @@ async def _undo_group(
         cluster = await observe(request, known)
         reach = reach_of(request, repair_options, cluster)
     setting = RepairSetting(request, load_rules((), request.judging).checks, known, providers(()))
+    if cluster.nodes:
+        await _remove_left_keys(setting, repair_options, cluster, print_to_stderr)
     executor = executor_of(setting, repair_options, reach, actions, journal, print_to_stderr, cluster)
     async with locked_remotely(reach.remote.values() if remote else ()):
         with locked([journal.directory, *folders]):
