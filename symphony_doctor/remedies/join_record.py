@@ -133,7 +133,11 @@ class RecordFile:
                 return None
             raise InputError(f"cannot read the join record: {found.why}")
         try:
-            record = msgspec.json.decode(found.value, type=JoinRecord)
+            stored = msgspec.json.decode(found.value, type=dict)
+            # some records of version 1 have one name there, or an empty text
+            if isinstance(name := stored.get("replaced"), str):
+                stored["replaced"] = [name] if name else []
+            record = msgspec.convert(stored, JoinRecord)
         except NOT_JSON:
             raise InputError(f"{self.path} is not a join record") from None
         if record.version > VERSION:

@@ -192,7 +192,7 @@ class RemedyV1(Struct, frozen=True):
     commands: list[str]
     action: str | None
     risk: Literal["safe", "disruptive", "destructive"]
-    parameters: dict[str, str]
+    parameters: dict[str, str] = field(default_factory=dict)
     steps: list[StepV1] = []
 
 
@@ -234,7 +234,7 @@ class ReportV1(Struct, frozen=True):
     checks: list[CheckV1]
     findings: list[FindingV1]
     problems: list[str]
-    unseen: list[str]
+    unseen: list[str] = field(default_factory=list)
     since: SinceV1 | None = None
     muted: list[FindingV1] = field(default_factory=list)
     mutes: list[MuteV1] = field(default_factory=list)
