@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 
 from symphony_doctor import api
 from symphony_doctor.engine import load, providers, run
+from symphony_doctor.testing import installed_checks
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "writing-a-check.md"
 TEXT = DOCUMENT.read_text()
@@ -24,6 +26,54 @@ def block(name: str) -> str:
     found = re.search(rf"<!-- file: {re.escape(name)} -->\n```\w+\n(.*?)```\n", TEXT, re.DOTALL)
     assert found is not None
     return found[1]
+
+
+def follow(number: int, folder: Path, **environment: str) -> list[str]:
+    """Run one block of commands in a folder, for a node in it, and return the output of each command."""
+    (folder / "node1").mkdir()
+    (folder / "node1" / "nats.config").write_text("server_name: node1\n")
+    outputs = []
+    for line in re.findall(r"```sh\n(.*?)```", TEXT, re.DOTALL)[number].splitlines():
+        done = subprocess.run(
+            ["/bin/sh", "-c", line.replace(".venv/bin/", "").replace("/opt/symphony", "node1 --offline")],
+            cwd=folder,
+            env={**os.environ, "PATH": f"{PROGRAM.parent}:{os.environ['PATH']}", "HOME": str(folder), **environment},
+            capture_output=True,
+            text=True,
+            timeout=900,
+            check=False,
+        )
+        # the built-in checks find faults in so short a configuration
+        assert done.returncode in ({0, 1} if " run " in line else {0}), (line, done.stdout, done.stderr)
+        outputs.append(done.stdout)
+    return outputs
+
+
+def test_the_commands_for_a_first_check(tmp_path: Path) -> None:
+    _, tests, report = follow(0, tmp_path)
+    assert "3 passed" in tests
+    assert "1 check passed" in report
+
+
+def test_the_commands_for_a_directory_of_checks(tmp_path: Path) -> None:
+    (tmp_path / "rules").mkdir()
+    (tmp_path / "rules" / "acme_rules.py").write_text(block("acme_rules.py"))
+    assert follow(2, tmp_path)[-1].startswith("ACME001 server-too-old")
+
+
+def test_the_codes_for_new_checks_are_free() -> None:
+    codes = re.findall(r"checks new (\w+)", TEXT)
+    assert len(codes) == 2
+    assert {each.code for each in installed_checks()}.isdisjoint(codes)
+
+
+@pytest.mark.thorough
+def test_the_commands_for_a_built_in_check(tmp_path: Path) -> None:
+    clone = tmp_path / "clone"
+    shutil.copytree(DOCUMENT.parents[1], clone, ignore=shutil.ignore_patterns(".git", ".venv", "*_cache", "dist"))
+    # what an editable installation does
+    (clone / "symphony_doctor" / "checks").symlink_to("../checks")
+    assert "3 passed" in follow(1, clone, PYTHONPATH=str(clone))[1]
 
 
 def test_the_template_is_short_and_imports_the_api_alone() -> None:
