@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1]))
+from tools import build_needs
 from tools.conda_packages import PLATFORMS, install, write_lock
 
 ROOT = Path(__file__).parents[1]
@@ -191,7 +192,9 @@ def main() -> None:
     elif options.target is None:
         parser.error("a wheel and a target are needed")
     else:
-        build(options.wheel, options.target, options.architecture)
+        build_needs.require(("micromamba",), ("uv",))
+        with build_needs.reported():
+            build(options.wheel, options.target, options.architecture)
 
 
 if __name__ == "__main__":

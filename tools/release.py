@@ -18,18 +18,16 @@ import tempfile
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import TYPE_CHECKING
 from uuid import NAMESPACE_URL, uuid5
 
-from cyclonedx.model import HashAlgorithm, HashType
-from cyclonedx.model.bom import Bom
-from cyclonedx.model.component import Component, ComponentType
-from cyclonedx.output.json import JsonV1Dot6
-from packageurl import PackageURL
-
 sys.path.append(str(Path(__file__).parents[1]))
-from tools import executable
+from tools import build_needs, executable
 from tools.conda_packages import PLATFORMS
 from tools.container import DOCKER_NAMES, write_root
+
+if TYPE_CHECKING:
+    from cyclonedx.model.component import Component
 
 NAME = "symphony-doctor"
 ROOT = Path(__file__).parents[1]
@@ -39,9 +37,9 @@ LINUX = ROOT / "packaging" / "linux"
 class Release:
     """The files of a release, built from an archive of one commit."""
 
-    def __init__(self, target: Path, work: Path) -> None:
+    def __init__(self, work: Path) -> None:
         """Unpack the commit: what is not committed cannot be in a release."""
-        self._target = target
+        self._target = work / "files"
         self._work = work
         self._source = work / "source"
         archive = work / "source.tar"
@@ -53,8 +51,8 @@ class Release:
         assert found is not None, "symphony_doctor/__init__.py has no version"  # noqa: S101
         self.version = found[1]
 
-    def build(self, architectures: list[str]) -> None:
-        """Write all files, and their checksums last."""
+    def build(self, architectures: list[str], *, with_packages: bool = True) -> Path:
+        """Write all files, and their checksums last. Return their folder."""
         self._target.mkdir(parents=True)
         _run(
             sys.executable, "-m", "build", "--outdir", self._target, self._source,
@@ -64,7 +62,8 @@ class Release:
         for architecture in architectures:
             program = self._target / f"{NAME}-linux-{architecture}"
             executable.build(wheel, program, architecture)
-            self._packages(program, architecture)
+            if with_packages:
+                self._packages(program, architecture)
             root = self._target / f"root-{DOCKER_NAMES[architecture]}.tar"
             write_root(program, architecture, root)
             (self._target / f"{NAME}-{self.version}-{architecture}.cdx.json").write_text(self._contents(architecture))
@@ -74,6 +73,7 @@ class Release:
         files = sorted(self._target.iterdir())
         sums = [f"{hashlib.sha256(each.read_bytes()).hexdigest()}  {each.name}\n" for each in files]
         (self._target / "SHA256SUMS").write_text("".join(sums))
+        return self._target
 
     def _packages(self, program: Path, architecture: str) -> None:
         """Write the Debian and the RPM package."""
@@ -101,6 +101,11 @@ class Release:
 
     def _contents(self, architecture: str) -> str:
         """List what the executable file contains, as CycloneDX."""
+        # not at the top: a missing package is reported with all other needs
+        from cyclonedx.model.bom import Bom  # noqa: PLC0415
+        from cyclonedx.model.component import Component, ComponentType  # noqa: PLC0415
+        from cyclonedx.output.json import JsonV1Dot6  # noqa: PLC0415
+
         own = Component(name=NAME, version=self.version, type=ComponentType.APPLICATION, bom_ref=NAME)
         # the same commit gives the same document
         serial = uuid5(NAMESPACE_URL, f"{self._commit}/{architecture}")
@@ -118,10 +123,15 @@ def components(architecture: str) -> Iterator[Component]:
     for line in executable.lock_file(architecture).read_text().splitlines()[1:]:
         address, _, digest = line.partition("#sha256:")
         name, version, _build = address.rpartition("/")[2].removesuffix(".conda").rsplit("-", 2)
-        yield _component("conda", name, version, [HashType(alg=HashAlgorithm.SHA_256, content=digest)])
+        yield _component("conda", name, version, digest)
 
 
-def _component(kind: str, name: str, version: str, hashes: list[HashType] | None = None) -> Component:
+def _component(kind: str, name: str, version: str, digest: str = "") -> Component:
+    from cyclonedx.model import HashAlgorithm, HashType  # noqa: PLC0415
+    from cyclonedx.model.component import Component  # noqa: PLC0415
+    from packageurl import PackageURL  # noqa: PLC0415
+
+    hashes = [HashType(alg=HashAlgorithm.SHA_256, content=digest)] if digest else None
     address = PackageURL(kind, None, name, version)
     return Component(name=name, version=version, purl=address, bom_ref=str(address), hashes=hashes)
 
@@ -130,6 +140,24 @@ def changes(version: str, changelog: str) -> str:
     """Return the section of a version, or the one of unreleased changes where there is none yet."""
     sections = dict(re.findall(r"^## \[?([^\]\s]+).*?\n(.*?)(?=^## |\Z)", changelog, re.MULTILINE | re.DOTALL))
     return str(sections.get(version, sections.get("Unreleased", ""))).strip() + "\n"
+
+
+def foreign_files(target: Path) -> list[str]:
+    """Return the names in a folder that no build has written."""
+    own = re.compile(r"symphony[-_]doctor[-_].+|root-\w+\.tar|Dockerfile|RELEASE_NOTES\.md|SHA256SUMS")
+    found = target.iterdir() if target.exists() else ()
+    return sorted(each.name for each in found if not (each.is_file() and own.fullmatch(each.name)))
+
+
+def replace_files(target: Path, built: Path) -> None:
+    """Put the files of a build in the place of those of the last one."""
+    target.mkdir(parents=True, exist_ok=True)
+    others = foreign_files(target)
+    for each in target.iterdir():
+        if each.name not in others:
+            each.unlink()
+    for each in built.iterdir():
+        shutil.move(each, target)
 
 
 def _completion(shell: str) -> str:
@@ -147,15 +175,25 @@ def _run(*command: str | Path, cwd: Path | None = None, environment: dict[str, s
 def main() -> None:
     """Build a release."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("target", type=Path, nargs="?", default=ROOT / "dist", help="the folder to write, which is new")
+    parser.add_argument("target", type=Path, nargs="?", default=ROOT / "dist", help="the folder to write")
     parser.add_argument("--architecture", choices=PLATFORMS, action="append", help="only this one (repeatable)")
     parser.add_argument("--tag", help="fail if the tag does not name the version")
+    parser.add_argument("--no-packages", action="store_true", help="leave out the Debian and RPM packages")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as work:
-        release = Release(options.target.resolve(), Path(work))
+    target = options.target.resolve()
+    if target.exists() and not target.is_dir():
+        parser.error(f"{target} is not a folder")
+    if others := foreign_files(target):
+        parser.error(f"{target} contains {others[0]}, which is not a file of a release. Use another folder")
+    programs = ("git", "micromamba", *(() if options.no_packages else ("nfpm",)))
+    build_needs.require(programs, ("build", "cyclonedx", "uv", "click", "msgspec"))
+    with build_needs.reported(), tempfile.TemporaryDirectory() as work:
+        release = Release(Path(work))
         if options.tag and options.tag != f"v{release.version}":
             parser.error(f"tag {options.tag} does not name version {release.version}")
-        release.build(options.architecture or list(PLATFORMS))
+        target.mkdir(parents=True, exist_ok=True)
+        built = release.build(options.architecture or list(PLATFORMS), with_packages=not options.no_packages)
+        replace_files(target, built)
 
 
 if __name__ == "__main__":

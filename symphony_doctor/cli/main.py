@@ -64,10 +64,31 @@ symphony-doctor --help lists all commands.
 
 def build_details(commit: str) -> str:
     """Name what this copy of the program was built from, and how."""
-    known = "unknown" if commit.startswith("$") else commit[:12]
+    known = (_installed_commit() if commit.startswith("$") else commit)[:12]
     # the single executable file sets it, as other programs that contain Python do
     kind = "executable file" if getattr(sys, "frozen", False) else "Python package"
     return f"commit {known}, {kind}, Python {'.'.join(map(str, sys.version_info[:3]))}"
+
+
+def _installed_commit() -> str:
+    """Return the commit that the installer recorded for an installation from a git URL (PEP 610)."""
+    import json
+    from importlib.metadata import distributions
+    from pathlib import Path
+
+    # only beside this package: another installation may be of another commit
+    for installed in distributions(name="symphony-doctor", path=[str(Path(__file__).parents[2])]):
+        try:
+            return str(json.loads(installed.read_text("direct_url.json") or "")["vcs_info"]["commit_id"])
+        except (ValueError, LookupError, TypeError):
+            continue
+    return "unknown"
+
+
+def _show_version(context: click.Context, _option: click.Parameter, is_wanted: bool) -> None:
+    if is_wanted and not context.resilient_parsing:
+        click.echo(f"symphony-doctor, version {__version__}\n{build_details(__commit__)}")
+        context.exit()
 
 
 class _Commands(click.Group):
@@ -112,12 +133,14 @@ class _Commands(click.Group):
 
 
 @click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]}, invoke_without_command=True)
-@click.version_option(
-    __version__,
+@click.option(
     "-V",
     "--version",
-    prog_name="symphony-doctor",
-    message=f"%(prog)s, version %(version)s\n{build_details(__commit__)}",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_version,
+    help="Show the version and exit.",
 )
 @click.option(
     "--debug",

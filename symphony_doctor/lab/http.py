@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from asyncio import StreamReader, StreamWriter
     from collections.abc import Iterable
 
+    from symphony_doctor.lab.processes import Process
+
 PING = "/api/v1/ping"
 ONLY = "only:"
 """Before the name of a node as an argument: by itself it would be that of a node's directory, for `--local`."""
@@ -113,24 +115,27 @@ class Processes:
     def __init__(self) -> None:
         """Start with none."""
         self._handles: list[int] = []
+        self._without_handle: list[Process] = []
         self._ended = select.poll()
 
     def follow(self, nodes: Iterable[NodeState]) -> None:
         """Watch the servers that these nodes have now."""
         for handle in self._handles:
             os.close(handle)
-        self._handles, self._ended = [], select.poll()
+        self._handles, self._without_handle, self._ended = [], [], select.poll()
         for node in nodes:
             if node.process is not None and node.process.alive:
-                with contextlib.suppress(ProcessLookupError):
-                    self._handles.append(os.pidfd_open(node.process.pid))
+                if (opened := node.process.handle()) is not None:
+                    self._handles.append(opened)
+                else:
+                    self._without_handle.append(node.process)
         for handle in self._handles:
             self._ended.register(handle, select.POLLIN)
 
     @property
     def has_ended(self) -> bool:
         """Tell whether one has ended since."""
-        return bool(self._ended.poll(0))
+        return bool(self._ended.poll(0)) or not all(each.alive for each in self._without_handle)
 
 
 async def serve(root: Path, *names: str) -> None:

@@ -54,20 +54,31 @@ class Process(Struct, frozen=True):
 
     def send(self, number: signal.Signals) -> bool:
         """Signal it if it is still the one that was started."""
-        try:
-            descriptor = os.pidfd_open(self.pid)
-        except ProcessLookupError:
-            return False
+        descriptor = self.handle()
         try:
             # Looked at after the descriptor is held: from here on the number cannot be reused.
             if not self.alive:
                 return False
-            signal.pidfd_send_signal(descriptor, number)
+            if descriptor is None:
+                os.kill(self.pid, number)
+            else:
+                signal.pidfd_send_signal(descriptor, number)
         except ProcessLookupError:
             return False
         finally:
-            os.close(descriptor)
+            if descriptor is not None:
+                os.close(descriptor)
         return True
+
+    def handle(self) -> int | None:
+        """Return a descriptor of the process with this number; ``None`` if it is gone, or if there are no such.
+
+        Linux has them since 5.3. A Python that was built for older systems, as in the executable file, has none.
+        """
+        try:
+            return os.pidfd_open(self.pid) if hasattr(os, "pidfd_open") else None
+        except OSError:
+            return None
 
 
 def start(

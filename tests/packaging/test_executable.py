@@ -6,9 +6,12 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+
+from symphony_doctor.lab.state import load_state
 
 GLIBC = ("libm.so.6", "libpthread.so.0", "libutil.so.1")
 PROGRAM = os.environ.get("SYMPHONY_DOCTOR_PROGRAM", "")
@@ -17,13 +20,53 @@ pytestmark = pytest.mark.skipif(not PROGRAM, reason="SYMPHONY_DOCTOR_PROGRAM doe
 
 
 def run(*command: str | Path, **environment: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, env=environment)
+    return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False, env=environment)
 
 
 def test_version_names_the_build() -> None:
     done = run(PROGRAM, "version")
 
     assert re.search(r"^commit \w+, executable file, Python 3[0-9.]+$", done.stdout, re.MULTILINE), done
+
+
+def with_server(tmp_path: Path) -> dict[str, str]:
+    """Return an environment with nats-server in PATH."""
+    return {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(tmp_path)}
+
+
+def test_demo_runs_and_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    program = Path(PROGRAM).resolve()
+    monkeypatch.chdir(tmp_path)
+
+    done = run(program, "demo", TMPDIR=str(tmp_path), **with_server(tmp_path))
+
+    assert done.returncode == 0, done
+    assert "6. Verifying the repair" in done.stdout
+    assert not list(tmp_path.glob("symphony-demo-*"))
+
+
+def test_a_lab_is_stopped(tmp_path: Path) -> None:
+    def lab(*arguments: str) -> None:
+        done = run(PROGRAM, "lab", *arguments, "--dir", tmp_path / "lab", **with_server(tmp_path))
+        assert done.returncode == 0, done
+
+    lab("up")
+    try:
+        servers = [node.process for node in load_state(tmp_path / "lab").nodes if node.process is not None]
+        lab("stop", "node1")
+        assert [each.alive for each in servers] == [False, True, True]
+    finally:
+        lab("down")
+    assert not any(each.alive for each in servers)
+
+
+def test_the_configuration_of_nginx_is_read(tmp_path: Path) -> None:
+    (tmp_path / "nats.config").write_text("port: 4222\n")
+    (tmp_path / "nginx.conf").write_text("events {}\nhttp { listen }\n")
+
+    done = run(PROGRAM, "run", "--offline", "-v", "--node", tmp_path, "--load-balancer", tmp_path / "nginx.conf")
+
+    assert "nginx.conf:2" in done.stdout, done
 
 
 def test_child_processes_run_modules_of_the_file(tmp_path: Path) -> None:

@@ -143,10 +143,23 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
 @contextmanager
 def _in_memory(data: bytes) -> Iterator[str]:
     """Give bytes a name that can be opened: crossplane takes names alone. Nothing is written to a disk."""
-    handle = os.memfd_create("nginx.conf")
+    handle = _memory_file()
     try:
         with os.fdopen(os.dup(handle), "wb") as file:
             file.write(data)
         yield f"/proc/self/fd/{handle}"
     finally:
         os.close(handle)
+
+
+def _memory_file() -> int:
+    """Create a file in memory. A Python that was built for older systems, as in the executable file, needs libc."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("nginx.conf")
+    import ctypes  # noqa: PLC0415
+
+    close_on_exec = 1
+    handle: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"nginx.conf", close_on_exec)
+    if handle < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return handle
