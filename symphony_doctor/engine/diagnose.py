@@ -114,4 +114,5 @@ def _coverage(node: Node) -> NodeCoverage:
                 line = f"{name}: {each.why}"
                 if line not in missing:
                     missing.append(line)
-    return NodeCoverage(node.name, tuple(sources), tuple(missing))
+    config = node.nats_config.where if node.nats_config.where.endswith("nats.config") else ""
+    return NodeCoverage(node.name, tuple(sources), tuple(missing), config)

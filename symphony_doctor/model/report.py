@@ -71,6 +71,8 @@ class NodeCoverage(Struct, frozen=True):
     name: str
     sources: tuple[str, ...]
     missing: tuple[str, ...]
+    config: str = ""
+    """the path of its nats.config, where that is known"""
 
 
 class EarlierFinding(Struct, frozen=True):

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.model.finding import EvidenceEntry, Severity, Subject
+from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.reports._summary import muted_by
 from symphony_doctor.reports._words import one_line
@@ -21,7 +21,8 @@ VERSION: Final = "2.1.0"
 SCHEMA: Final = "https://docs.oasis-open.org/sarif/sarif/v2.1.0/errata01/os/schemas/sarif-schema-2.1.0.json"
 FINGERPRINT: Final = "symphonyDoctorFinding/v1"
 
-_PLACE: Final = re.compile(r"(?P<path>/.*?)(?::(?P<line>[1-9]\d{0,8})(?::(?P<column>[1-9]\d{0,8}))?)?", re.DOTALL)
+_PLACE: Final = re.compile(r"(?P<path>.+?)(?::(?P<line>[1-9]\d{0,8})(?::(?P<column>[1-9]\d{0,8}))?)?", re.DOTALL)
+_CONFIG: Final = "nats.config"
 _LEVELS: Final = {
     Severity.CRITICAL: "error",
     Severity.ERROR: "error",
@@ -30,6 +31,8 @@ _LEVELS: Final = {
 }
 
 _Object: TypeAlias = dict[str, Any]
+_Place: TypeAlias = tuple[str, re.Match[str]]
+"""A source, and a path with line and column."""
 
 
 def to_sarif(report: Report) -> str:
@@ -37,7 +40,8 @@ def to_sarif(report: Report) -> str:
     rules = _rules(report)
     numbers = {code: number for number, code in enumerate(rules)}
     every = (*report.findings, *report.muted)
-    bases = _bases(entry for found in every for entry in found.finding.evidence)
+    configs = {node.name: node.config for node in report.nodes if node.config}
+    bases = _bases(place for found in every for place in _places(found.finding, configs))
     reasons = {found.id: {"justification": one_line(by.mute.reason)} for found, by, _ in muted_by(report)}
     run: _Object = {
         "tool": {
@@ -52,9 +56,12 @@ def to_sarif(report: Report) -> str:
         "originalUriBaseIds": {one_line(source): {"uri": _directory(path)} for source, path in bases.items()},
         "columnKind": "utf16CodeUnits",
         "results": [
-            *(_result(found, numbers[found.code], bases, new=report.since is not None) for found in report.findings),
             *(
-                _result(found, numbers[found.code], bases, new=False)
+                _result(found, numbers[found.code], configs, bases, new=report.since is not None)
+                for found in report.findings
+            ),
+            *(
+                _result(found, numbers[found.code], configs, bases, new=False)
                 | {"suppressions": [{"kind": "external", **reasons.get(found.id, {})}]}
                 for found in report.muted
             ),
@@ -102,23 +109,22 @@ def _notification(level: str, text: str, code: str | None = None) -> _Object:
     return {"level": level, "message": {"text": one_line(text)}, **about}
 
 
-def _result(found: ReportedFinding, number: int, bases: Mapping[str, str], *, new: bool) -> _Object:
+def _result(
+    found: ReportedFinding, number: int, configs: Mapping[str, str], bases: Mapping[str, str], *, new: bool
+) -> _Object:
     finding = found.finding
     lines = [finding.title, *([finding.detail] if finding.detail else [])]
     lines += [
         f"{each.source}, {each.where}: expected {each.expected}, found {each.actual}" for each in finding.evidence
     ]
-    places = list(dict.fromkeys((each.source, _exact(each)) for each in finding.evidence))
-    locations = [place for source, where in places if (place := _location(source, where, bases))]
-    logical = [_logical(finding.subject)]
-    for location in locations or [{}]:
-        location["logicalLocations"] = logical
+    logical = {"logicalLocations": [_logical(finding.subject)]}
+    locations = [_location(source, place, bases) | logical for source, place in _places(finding, configs)]
     result: _Object = {
         "ruleId": one_line(found.code),
         "ruleIndex": number,
         "level": _LEVELS[found.severity],
         "message": {"text": "\n".join(map(one_line, lines))},
-        "locations": locations or [{"logicalLocations": logical}],
+        "locations": locations,
         "partialFingerprints": {FINGERPRINT: one_line(found.id)},
         "properties": {
             "severity": found.severity.word,
@@ -149,13 +155,34 @@ def _exact(entry: EvidenceEntry) -> str:
     return found[0] if found else entry.where
 
 
-def _location(source: str, where: str, bases: Mapping[str, str]) -> _Object | None:
-    """Return the place in a file; what is an endpoint and no file has none."""
-    place = _PLACE.fullmatch(where)
-    if place is None:
-        return None
-    relative = posixpath.relpath(_normal(place["path"]), bases[source])
-    physical: _Object = {"artifactLocation": {"uri": _quoted(relative), "uriBaseId": one_line(source)}}
+def _places(finding: Finding, configs: Mapping[str, str]) -> list[_Place]:
+    """Return the places in files, and at least one: GitHub refuses a document in which a result has no file."""
+    named = dict.fromkeys((each.source, _exact(each)) for each in finding.evidence)
+    files = [(source, where) for source, where in named if _is_file(source, where, configs)]
+    if not files:
+        node = next((each for each in (*finding.nodes, *configs) if each in configs), "")
+        files = [(node, f"{configs.get(node, _CONFIG)}:1")]
+    return [(source, place) for source, where in files if (place := _PLACE.fullmatch(where))]
+
+
+def _is_file(source: str, where: str, configs: Mapping[str, str]) -> bool:
+    """Tell a path from an endpoint. A relative path is in the directory of a node, or is of a load balancer."""
+    if where.startswith("/"):
+        return True
+    if source == "load balancer":
+        return re.search(r":\d+$", where) is not None
+    directories = {posixpath.dirname(each) for each in configs.values()}
+    inside = ("nats.config", "symphony.config", "accounts/", "storage/")
+    return any(where.startswith(f"{each}/" if each else inside) for each in directories)
+
+
+def _location(source: str, place: re.Match[str], bases: Mapping[str, str]) -> _Object:
+    """Return a place in a file. A relative path has no base: code hosts look for it in the repository."""
+    path = place["path"]
+    artifact = {"uri": _quoted(posixpath.normpath(path))}
+    if path.startswith("/"):
+        artifact = {"uri": _quoted(posixpath.relpath(_normal(path), bases[source])), "uriBaseId": one_line(source)}
+    physical: _Object = {"artifactLocation": artifact}
     if place["line"]:
         physical["region"] = {"startLine": int(place["line"])}
         if place["column"]:
@@ -163,13 +190,12 @@ def _location(source: str, where: str, bases: Mapping[str, str]) -> _Object | No
     return {"physicalLocation": physical}
 
 
-def _bases(evidence: Iterable[EvidenceEntry]) -> dict[str, str]:
+def _bases(places: Iterable[_Place]) -> dict[str, str]:
     """Return for each source the directory that all its files are in: a viewer may set another in its place."""
     directories: dict[str, list[str]] = {}
-    for entry in evidence:
-        place = _PLACE.fullmatch(entry.where)
-        if place is not None:
-            directories.setdefault(entry.source, []).append(posixpath.dirname(_normal(place["path"])))
+    for source, place in places:
+        if place["path"].startswith("/"):
+            directories.setdefault(source, []).append(posixpath.dirname(_normal(place["path"])))
     return {source: posixpath.commonpath(paths) for source, paths in directories.items()}
 
 

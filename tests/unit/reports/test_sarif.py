@@ -8,13 +8,14 @@ from datetime import date
 from importlib import resources
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from jsonschema import Draft4Validator
 from msgspec.structs import replace
 
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.judging import Mute
-from symphony_doctor.model.report import BaselineChanges, MuteResult, MuteState, Report, Status
+from symphony_doctor.model.report import BaselineChanges, MuteResult, MuteState, NodeCoverage, Report, Status
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.sarif import FINGERPRINT, SCHEMA, to_sarif
 
@@ -83,8 +84,28 @@ def test_where_a_parser_stopped_is_the_line() -> None:
 def test_an_endpoint_is_no_file_and_the_subject_stands_for_it() -> None:
     run = run_of(with_evidence(("n", "JSZ"), ("n", "http://n:8080/health")))
     (location,) = run["results"][0]["locations"]
-    assert "physicalLocation" not in location
+    assert location["physicalLocation"] == {"artifactLocation": {"uri": "nats.config"}, "region": {"startLine": 1}}
     assert location["logicalLocations"][0]["kind"] == "cluster"
+
+
+@pytest.mark.parametrize(
+    ("config", "where", "artifact", "line"),
+    [
+        ("b/nats.config", "JSZ", {"uri": "b/nats.config"}, 1),
+        ("/srv/b/nats.config", "JSZ", {"uri": "nats.config", "uriBaseId": "b"}, 1),
+        ("b/nats.config", "b/symphony.config:7", {"uri": "b/symphony.config"}, 7),
+        ("nats.config", "symphony.config:7", {"uri": "symphony.config"}, 7),
+        ("nats.config", "b:4222", {"uri": "nats.config"}, 1),
+    ],
+)
+def test_every_result_has_a_file_of_its_node(config: str, where: str, artifact: dict[str, str], line: int) -> None:
+    found = builder.found("JS001", "name", "title", evidence=(EvidenceEntry("b", where, "a", "b"),))
+    found = replace(found, finding=replace(found.finding, nodes=("b",)))
+    nodes = (NodeCoverage("a", (), (), "a/nats.config"), NodeCoverage("b", (), (), config))
+
+    (location,) = run_of(replace(builder.report(found), nodes=nodes))["results"][0]["locations"]
+
+    assert location["physicalLocation"] == {"artifactLocation": artifact, "region": {"startLine": line}}
 
 
 def test_rules_have_their_level_and_explanation() -> None:
