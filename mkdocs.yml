@@ -32,6 +32,7 @@ nav:
   - Diagnose:
       - Access: access.md
       - Options and exit status: options.md
+      - Input files and their limits: input.md
       - Troubleshooting: troubleshooting.md
       - Inventory: inventory.md
       - Nodes on other hosts: ssh.md

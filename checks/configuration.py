@@ -46,7 +46,12 @@ from ._wording import DIVIDED, STORE_FAILS
 _PLACE = re.compile(r"(?::\d+){1,2}$")
 """Line and column behind the path of a file."""
 
-_LACKING = frozenset({State.NOT_ASKED, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED, State.CONTRADICTORY})
+_ENCODING = re.compile(r"(?P<path>.+?):1:1: .*?(?:(?P<wide>UTF-(?:16|32))$|a byte order mark(?! of))")
+"""How the parsers report a file that is not plain UTF-8."""
+
+_LACKING = frozenset(
+    {State.NOT_ASKED, State.DENIED, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED, State.CONTRADICTORY}
+)
 _NOT_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
 
 
@@ -72,8 +77,8 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
     nats-server applies when it starts: settings that exclude or need each other, certificates, keys and directories
     that the file names. The first problem is named with file, line and column.
 
-    What else it could be: --node names the wrong directory, or the doctor runs as a user without permission to read the
-    file.
+    What else it could be: --node names the wrong directory. If the doctor has no permission to read a file, it skips
+    this check.
 
     By hand: correct the reported line. The log of the last start names the reason, too.
 
@@ -85,7 +90,7 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _without_files(node, source)
             continue
         for name, evidence in (("symphony.config", node.symphony_config), ("nats.config", node.nats_config)):
-            if isinstance(evidence, Missing) and _is_unknown(evidence, node):
+            if isinstance(evidence, Missing) and _is_unknown(evidence):
                 yield Gap(node.name, evidence)
             elif isinstance(evidence, Missing):
                 yield _unreadable(node, name, evidence.where, evidence.why)
@@ -102,9 +107,9 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
                 yield Gap(node.name, evidence.value.unresolved)
 
 
-def _is_unknown(evidence: Missing, node: Node) -> bool:
-    """Tell whether only the doctor cannot read a file. A server that runs had the permission that the doctor lacks."""
-    return evidence.state in _LACKING or evidence.reason in _NOT_READ or (evidence.state is State.DENIED and node.is_up)
+def _is_unknown(evidence: Missing) -> bool:
+    """Tell whether only the doctor cannot read a file. The server may have a permission that the doctor lacks."""
+    return evidence.state in _LACKING or evidence.reason in _NOT_READ
 
 
 def _subject(node: Node, problem: ConfigProblem) -> Subject:
@@ -144,7 +149,10 @@ def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool 
     # an included file is opened by its own path
     file = name if path.endswith(f"/{name}") else path
     correct: tuple[Remedy, ...] = ()
-    if place is not None:
+    if (saved := _ENCODING.match(why)) is not None:
+        path = path_argument(saved["path"])
+        correct = (_recode(node, name, path, saved["wide"]),)
+    elif place is not None:
         line = place[0].split(":")[1]
         correct = (edit(file, (node.name,), f"correct line {line}", setting=SettingChange("", line=int(line))),)
     return Finding(
@@ -160,6 +168,19 @@ def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool 
                 on_each((node.name,), Command(("ls", "-l", path))),
             ),
         ),
+    )
+
+
+def _recode(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
+    file = name if path.endswith(f"/{name}") else path
+    if encoding is not None:
+        return edit(file, (node.name,), f"convert it from {encoding} to UTF-8 without a byte order mark")
+    # the bytes before the first printable character: a second run removes nothing
+    remove = Command(("env", "LC_ALL=C", "sed", "-i", "--follow-symlinks", "1s/^[^ -~]*//", path))
+    return Remedy(
+        f"Remove the invisible byte order mark from {file} on {node.name}. Then restart Symphony there",
+        on_each((node.name,), remove, RESTART),
+        Risk.DISRUPTIVE,
     )
 
 

@@ -33,7 +33,7 @@ from symphony_doctor.assemble.foreign import (
 )
 from symphony_doctor.assemble.hosts import is_unread_host, with_data_directories, with_unread_hosts
 from symphony_doctor.assemble.load_balancers import match_servers_to_nodes
-from symphony_doctor.assemble.logs import with_logs
+from symphony_doctor.assemble.logs import unread_logs, with_logs
 from symphony_doctor.assemble.members import (
     find_members,
     unreachable_addresses,
@@ -121,7 +121,7 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         cluster_info=info,
         credentials=_credentials(claims),
         foreign_servers=foreign_servers(joined, foreign),
-        unseen=(*unreachable_addresses(members, answers), *doubles),
+        unseen=(*unreachable_addresses(members, answers), *doubles, *unread_logs(given)),
         access=_access((each for each in every if isinstance(each, UsedAccess)), nodes),
         listings=listings,
     )

@@ -39,6 +39,11 @@ def with_logs(nodes: tuple[Node, ...], given: Iterable[GivenLog]) -> tuple[Node,
     return tuple(found[node.name] for node in nodes)
 
 
+def unread_logs(given: Iterable[GivenLog]) -> tuple[str, ...]:
+    """Return why logs that were given could not be read, in a sentence each."""
+    return tuple(f"--log: {each.logs.why}" for each in given if isinstance(each.logs, Missing))
+
+
 def _both(own: Evidence[tuple[Log, ...]], given: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
     """Add a log that was given to those there are; one that was asked for and cannot be read is missed."""
     if isinstance(given, Seen) and isinstance(own, Seen):

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.sources.files.reading import read_file
+from symphony_doctor.sources.files.reading import read_text
 
 if TYPE_CHECKING:
     from symphony_doctor.model.report import Report
@@ -29,7 +30,7 @@ def read_report(path: Path) -> ReportV1:
 
     from symphony_doctor.reports.json_v1 import ReportV1
 
-    found = read_file(path, _LIMIT)
+    found = read_text(path, _LIMIT)
     if isinstance(found, Missing):
         raise InputError(f"{found.why}. Expected a report from `run --format json`")
     try:
@@ -44,7 +45,7 @@ class _ReportFile(click.ParamType["ReportV1"]):
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> ReportV1:  # noqa: ARG002
         # read before anything is looked at: a wrong file costs no run
 
-        return read_report(Path(str(value)))
+        return read_report(Path(expanded(str(value))))
 
 
 BASELINE = click.option(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from itertools import pairwise
 from typing import TYPE_CHECKING
@@ -39,7 +40,9 @@ def redact_message(message: str) -> str:
     """Return a message without what looks like a secret, and without the rest of lines that nobody would read."""
     from symphony_doctor.formats.secrets.find import mask
 
-    message = mask(message, lambda _: "***")
+    # what follows the name of an option for a file is a path, not the value of an assignment
+    parts = re.split(r"(?<=creds: )|(?<=nkey: )|(?<=tlskey: )", message)
+    message = "".join(mask(each, lambda _: "***") for each in parts)
     return "\n".join(line if len(line) <= _LONGEST else f"{line[:_LONGEST]}…" for line in message.split("\n"))
 
 

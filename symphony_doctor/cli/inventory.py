@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.cli.paths import balancer_file, new_node, node_at
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.evidence import Missing
@@ -115,7 +116,7 @@ OPTIONS = (
     click.option(
         "--inventory",
         metavar="FILE",
-        type=click.Path(path_type=Path),
+        type=UserPath(),
         help="Inventory file.  [default: symphony-doctor.toml here, in a parent directory or in the configuration "
         "directory]",
     ),

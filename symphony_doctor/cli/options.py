@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
 from symphony_doctor.cli.completion import complete_directory, complete_file
 from symphony_doctor.cli.inventory import OPTIONS as INVENTORY
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
 
@@ -106,21 +106,21 @@ OPTIONS = (
         "--creds",
         multiple=True,
         metavar="FILE",
-        type=click.Path(path_type=Path, readable=False),
+        type=UserPath(readable=False),
         help="Credentials file, best of the system account (repeatable).",
     ),
     click.option("--no-seeds", is_flag=True, help="Do not make users from the seeds in symphony.config."),
-    click.option("--nkey", metavar="FILE", type=click.Path(path_type=Path), help="File with the nkey seed of a user."),
+    click.option("--nkey", metavar="FILE", type=UserPath(), help="File with the nkey seed of a user."),
     click.option("--context", metavar="NAME", help="Context of the nats command line."),
-    click.option("--tlsca", metavar="FILE", type=click.Path(path_type=Path), help="CA certificate file."),
-    click.option("--tlscert", metavar="FILE", type=click.Path(path_type=Path), help="Client certificate file."),
-    click.option("--tlskey", metavar="FILE", type=click.Path(path_type=Path), help="Key file for --tlscert."),
+    click.option("--tlsca", metavar="FILE", type=UserPath(), help="CA certificate file."),
+    click.option("--tlscert", metavar="FILE", type=UserPath(), help="Client certificate file."),
+    click.option("--tlskey", metavar="FILE", type=UserPath(), help="Key file for --tlscert."),
     click.option(
         "--load-balancer",
         "load_balancers",
         multiple=True,
         metavar="FILE",
-        type=click.Path(path_type=Path),
+        type=UserPath(),
         help="Configuration of nginx, HAProxy, Caddy or Traefik, or a Compose file with Traefik labels (repeatable).",
     ),
     click.option(
@@ -136,7 +136,7 @@ OPTIONS = (
         "bundles",
         multiple=True,
         metavar="FILE",
-        type=click.Path(path_type=Path),
+        type=UserPath(),
         help="Support bundle from `bundle collect` (repeatable, one for each node).",
     ),
     click.option(

@@ -8,9 +8,11 @@ from typing import Final
 
 import click
 
+from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.sources.files import packed
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.files.reading import directory_at
 from symphony_doctor.sources.logs.files import LogFile
@@ -37,9 +39,11 @@ def balancer_file(path: Path, option: str = "--load-balancer") -> Path:
 def log_file(text: str) -> LogFile:
     """Read one ``--log [NAME=]FILE``."""
     name, file = _named(text)
-    path = Path(file)
-    if not path.is_file():
-        what = "does not exist" if not path.exists() else "is not a file"
+    path = Path(expanded(file))
+    found = directory_at(path)
+    # a file that may not be read is named in the report, with the rest of the diagnosis
+    if not os.path.isfile(path) and not (isinstance(found, Missing) and found.state is State.DENIED):  # noqa: PTH113
+        what = "does not exist" if not os.path.exists(path) else "is not a file"  # noqa: PTH110 - it does not raise
         raise UsageError(
             f"--log: {file} {what}. Expected a node's log, or the output of `journalctl -o json` or `docker compose "
             "logs`"
@@ -75,7 +79,12 @@ def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--no
         except SshUrlError as error:
             raise UsageError(f"{option}: {error}") from None
         return NodeDirectory(path, name, host=host)
-    path = Path(directory)
+    path = Path(expanded(directory))
+    if _is_archive(path):
+        raise UsageError(
+            f"{option}: {path} is an archive. Unpack it, and name the directory of the node. "
+            "For a bundle from `bundle collect`, use --bundle"
+        )
     found = directory_at(path)
     if isinstance(found, Missing) and found.state is not State.DENIED:
         raise UsageError(f"{option}: {found.why}. Expected a node's Symphony directory with symphony.config")
@@ -91,6 +100,16 @@ def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--no
             click.echo(printable(f"{option}: {directory} has the data of the node in {other}"), err=True)
             path = other
     return NodeDirectory(path, name)
+
+
+def _is_archive(path: Path) -> bool:
+    try:
+        if not path.is_file():
+            return False
+        with path.open("rb") as file:
+            return packed.packing_of(file.read(packed.HEAD)) is not None
+    except OSError:
+        return False
 
 
 def _is_node(path: Path) -> bool:
@@ -115,7 +134,7 @@ def new_node(text: str, *, sudo: bool) -> NodeDirectory:
         raise UsageError(f"{text}: cannot join a node in a container. Use the directory of its volume")
     if is_remote(directory):
         return node_at(name, directory, sudo=sudo, option=text)
-    return NodeDirectory(Path(directory).absolute(), name)
+    return NodeDirectory(Path(expanded(directory)).absolute(), name)
 
 
 def node_directories(

@@ -11,6 +11,7 @@ import click
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.login import exposure_warnings
 from symphony_doctor.cli.service_option import by_name, service_option
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.sources.nats.credentials import creds_file
 
@@ -28,7 +29,7 @@ NAMES = (
     "services",
 )
 
-_FILE = click.Path(path_type=Path)
+_FILE = UserPath()
 
 
 def add_repair_options(function: F) -> F:

@@ -24,6 +24,7 @@ from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.options import OPTIONS, samples_option
 from symphony_doctor.cli.paths import load_balancers as balancer_files
 from symphony_doctor.cli.paths import log_file, node_directories
+from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import UsageError
 from symphony_doctor.sources.remote.container_host import KUBERNETES, ContainerHost
 from symphony_doctor.sources.request import Request
@@ -59,6 +60,7 @@ def request_of(
     no_seeds: bool = False,
 ) -> Request:
     """Return what the options ask for; raise ``UsageError`` or ``InputError``."""
+    docker = docker and expanded(docker)
     wanted = LoginOptions(servers, creds, nkey, context, tlsca, tlscert, tlskey)
     if offline and wanted.is_any:
         raise UsageError("--offline cannot be used with --server, --creds, --nkey or --context")

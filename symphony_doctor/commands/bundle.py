@@ -13,6 +13,7 @@ import click
 
 from symphony_doctor.cli.options import DURATION, size
 from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
@@ -65,7 +66,7 @@ def _left_out(each: Omitted) -> str:
     return f"not included: {each.name}{size} ({each.why})"
 
 
-_FILE = click.argument("file", type=click.Path(path_type=Path))
+_FILE = click.argument("file", type=UserPath())
 
 
 @click.group("bundle")
@@ -83,7 +84,7 @@ def command() -> None:
 @click.option(
     "--output",
     metavar="FILE",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=UserPath(dir_okay=False),
     help="File to write.  [default: symphony-bundle-HOST-TIME.tar.gz]",
 )
 @click.option("--max-size", default="64M", show_default=True, metavar="SIZE", help="Maximum size of the file.")

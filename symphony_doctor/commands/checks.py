@@ -9,6 +9,7 @@ from typing import Final
 import click
 
 from symphony_doctor.cli.completion import complete_codes
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.engine.providers import has_only_built_in
 from symphony_doctor.formats.patterns import lazy_pattern
 
@@ -19,7 +20,7 @@ CHECKS_DIR = click.option(
     "checks_directories",
     multiple=True,
     metavar="DIR",
-    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    type=UserPath(exists=True, file_okay=False),
     help="Directory with your own checks (repeatable).",
 )
 
@@ -88,7 +89,7 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     "--checks-dir",
     "directory",
     metavar="DIR",
-    type=click.Path(path_type=Path, file_okay=False),
+    type=UserPath(file_okay=False),
     help="Directory to write the check to.  [default: rules]",
 )
 @click.option("--built-in", is_flag=True, help="Write a built-in check; run this in a clone of symphony-doctor.")

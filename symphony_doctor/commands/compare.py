@@ -7,9 +7,10 @@ from pathlib import Path
 import click
 
 from symphony_doctor.cli.baseline import read_report
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.output import print_document
 
-_FILE = click.Path(path_type=Path)
+_FILE = UserPath()
 
 
 @click.command("compare")

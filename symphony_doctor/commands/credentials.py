@@ -14,6 +14,7 @@ from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import DURATION
 from symphony_doctor.cli.request import EVIDENCE, request_of
 from symphony_doctor.cli.service_option import by_name, service_option
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands import run as diagnosis
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, os_error_message, replace_file
@@ -30,7 +31,7 @@ _UNUSED: Final[dict[str, Any]] = {"offline": False, "no_seeds": False, "debug_po
 @click.option(
     "--output",
     metavar="FILE",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=UserPath(dir_okay=False),
     help=f"File to write.  [default: {SYSTEM_FILE}; {REPAIR_FILE} with --repair]",
 )
 @click.option("--repair", is_flag=True, help="Allow changes, too: push JWTs, remove peers, move leaders.")
@@ -38,7 +39,7 @@ _UNUSED: Final[dict[str, Any]] = {"offline": False, "no_seeds": False, "debug_po
 @click.option("--force", is_flag=True, help="Replace a file that the doctor did not write.")
 @click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
 @click.option("--yes", is_flag=True, help="Apply the plan without confirmation.")
-@click.option("--journal", metavar="DIR", type=click.Path(path_type=Path), help="Directory of the repair journal.")
+@click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
 @service_option()
 def command(
     output: Path | None,

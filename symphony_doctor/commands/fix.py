@@ -11,6 +11,7 @@ import click
 
 from symphony_doctor.cli.repair_options import read_repair_options
 from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands import run as diagnosis
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.prompts import confirm
@@ -21,9 +22,7 @@ from symphony_doctor.workflows.repair import NotUndone
 
 _SOURCES = (*EVIDENCE, "journal", "repair_creds", "temporary_keys", "yes", "services")
 
-_JOURNAL = click.option(
-    "--journal", metavar="DIR", type=click.Path(path_type=Path), help="Directory of the repair journal."
-)
+_JOURNAL = click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
 
 
 def _fix(ctx: click.Context, /, saved: Path | None, **options: Any) -> int | None:  # noqa: ANN401 - as click hands them over
@@ -56,7 +55,7 @@ command = click.Group(
         click.Option(
             ["--report", "saved"],
             metavar="FILE",
-            type=click.Path(path_type=Path),
+            type=UserPath(),
             help="Repair only findings of this JSON report that still exist.",
         ),
     ],

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor import __version__
 from symphony_doctor.cli.options import OPTIONS
 from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, print_document, write_clean
 from symphony_doctor.errors import DoctorError, InputError, UsageError
@@ -209,7 +210,7 @@ command.params = [
     click.Option(
         ["--output"],
         metavar="FILE",
-        type=click.Path(path_type=Path, dir_okay=False),
+        type=UserPath(dir_okay=False),
         default=NAME,
         show_default=True,
         help="File to write.",

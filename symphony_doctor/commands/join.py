@@ -15,6 +15,7 @@ from symphony_doctor.cli.completion import complete_directory
 from symphony_doctor.cli.inventory import each_of, load_inventory, named_node
 from symphony_doctor.cli.options import DURATION
 from symphony_doctor.cli.service_option import by_name, service_option
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from symphony_doctor.secrets.redaction import Secrets
     from symphony_doctor.workflows.join import Mode
 
-_FILE = click.Path(path_type=Path)
+_FILE = UserPath()
 
 
 @click.command("join")

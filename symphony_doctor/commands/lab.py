@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 from symphony_doctor.cli.completion import complete_faults, complete_lab_nodes
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.model.command import shell_line
 
@@ -28,7 +29,7 @@ DEFAULT = Path("symphony-lab")
 DIRECTORY = click.option(
     "--dir",
     "directory",
-    type=click.Path(path_type=Path),
+    type=UserPath(),
     default=DEFAULT,
     show_default=True,
     help="Directory of the lab.",

@@ -23,6 +23,7 @@ from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import DURATION, codes
 from symphony_doctor.cli.repair_options import add_repair_options, read_repair_options
 from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.checks import CHECKS_DIR
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, is_colored, is_screen, write_clean
@@ -155,9 +156,7 @@ def _processor_seconds() -> float:
     help="Format of the report.",
 )
 @click.option("--json", "format_", flag_value="json", help="Same as --format json.")
-@click.option(
-    "--output", metavar="FILE", type=click.Path(path_type=Path, dir_okay=False), help="File to write the report to."
-)
+@click.option("--output", metavar="FILE", type=UserPath(dir_okay=False), help="File to write the report to.")
 @click.option("--wait", type=DURATION, metavar="D", help="Retry until healthy, for at most D.")
 @watch_options
 @BASELINE

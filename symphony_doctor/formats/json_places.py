@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 from msgspec import Struct, field
 
+from symphony_doctor.formats.encodings import refuse_wide
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import FormatError, Position
 
@@ -74,8 +75,7 @@ def text_of(raw: bytes, file: str) -> tuple[str, bool]:
     if len(raw) > MAX_SIZE:
         raise FormatError(Position(file, 1, 1), f"at most {MAX_SIZE} bytes", f"{len(raw)} bytes")
     marked = raw.startswith(_BYTE_ORDER_MARK)
-    if raw.startswith((b"\xff\xfe", b"\xfe\xff")):
-        raise FormatError(Position(file, 1, 1), "text in UTF-8", "a byte order mark of UTF-16")
+    refuse_wide(raw, file)
     body = raw[len(_BYTE_ORDER_MARK) :] if marked else raw
     try:
         return body.decode(), marked

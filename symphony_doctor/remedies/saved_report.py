@@ -14,7 +14,7 @@ from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.plan import DeclinedStep
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.sources.files.reading import read_file
+from symphony_doctor.sources.files.reading import read_text
 
 _SCHEMA = "symphony-doctor/report/v1"
 _LIMIT = 256 * 1024 * 1024
@@ -42,7 +42,7 @@ class SavedReport(msgspec.Struct):
 
 def read_saved(path: Path) -> SavedReport:
     """Read a report that ``run --format json`` wrote; raise ``InputError``."""
-    found = read_file(path, _LIMIT)
+    found = read_text(path, _LIMIT)
     if isinstance(found, Missing):
         raise InputError(f"--report: {found.why}")
     try:

@@ -389,7 +389,7 @@ def _doubts(report: Report) -> list[str]:
     if lacking and not skipped:
         doubts.append(f"Some data of {plural(lacking, 'node')} could not be read")
     if report.unseen:
-        doubts.append(f"{plural(len(report.unseen), 'given address')} could not be used")
+        doubts.append(f"{plural(len(report.unseen), 'given source')} could not be used")
     if report.problems:
         doubts.append(f"{plural(len(report.problems), 'input')} could not be used")
     return doubts

@@ -27,6 +27,7 @@ from symphony_doctor.bundles.manifest import (
     is_safe_name,
     read_manifest,
 )
+from symphony_doctor.sources.files import packed as packing
 
 _MB: Final = 1024 * 1024
 
@@ -46,6 +47,8 @@ _MOST_FILES: Final = 10_000
 _BLOCK: Final = 1024 * 1024
 _HEADERS: Final = 64 * 1024
 """Bytes that may stand between two files: headers, and what the archive's reader takes ahead."""
+
+_UNPACK: Final = "If it is an archive of a node directory, unpack it and use --node DIR"
 
 
 class OpenedBundle(Struct, frozen=True):
@@ -68,6 +71,8 @@ def open_bundle(path: Path, make: Make, visit: Visit | None = None) -> OpenedBun
     """Read a bundle whole and compare every file with the manifest. Raises ``BundleError``."""
     try:
         with path.open("rb") as packed, gzip.open(packed, "rb") as file:
+            if (kind := packing.packing_of(packed.peek(packing.HEAD))) not in {"gzip", None}:
+                raise BundleError(f"it is not a .tar.gz file, but packed with {kind}. {_UNPACK}")  # noqa: TRY301
             size = os.fstat(packed.fileno()).st_size
             return _compared(_files(_Bounded(cast("IO[bytes]", file)), size), make, visit)
     except BundleError:
@@ -132,6 +137,8 @@ def _files(unpacked: _Bounded, size: int) -> Iterator[tuple[str, IO[bytes]]]:
     for count, member in enumerate(archive):
         if count >= _MOST_FILES:
             raise BundleError(f"it contains more than {_MOST_FILES:,} files")
+        if count == 0 and member.name != MANIFEST:
+            raise BundleError(f"its first file is not {MANIFEST}. {_UNPACK}")
         if not is_safe_name(member.name):
             raise BundleError(f"it contains an unexpected file: {member.name[:60]!a}")
         if member.type not in {tarfile.REGTYPE, tarfile.AREGTYPE} or member.issparse():

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from symphony_doctor.errors import InputError
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.sources.files.reading import read_file
+from symphony_doctor.sources.files.reading import read_text
 
 NAME = "symphony-doctor.toml"
 
@@ -62,7 +62,7 @@ def _refusal(status: os.stat_result) -> str:
 
 def read_raw(path: Path, option: str) -> bytes:
     """Read a file that ``said`` names; raises ``InputError``."""
-    found = read_file(path, _LIMIT)
+    found = read_text(path, _LIMIT)
     if isinstance(found, Missing):
         raise InputError(f"{option}: {found.why}")
     return found.value

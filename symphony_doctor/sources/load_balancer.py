@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import glob
+import os
+import re
 from collections.abc import Callable, Iterator
 from itertools import islice
 from pathlib import Path
@@ -14,7 +16,7 @@ from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import Balancing, LoadBalancer
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
-from symphony_doctor.sources.files.reading import read_file
+from symphony_doctor.sources.files.reading import read_text
 from symphony_doctor.sources.observation import LoadBalancerFile
 
 FILE_LIMIT: Final = 512 * 1024
@@ -34,6 +36,10 @@ _WITHOUT_FORWARDING: Final = frozenset(
     }
 )  # fmt: skip
 """Files of nginx packages, certbot and nginx-proxy-manager that forward nothing: copies often come without them."""
+
+_USUAL_DIRECTORY: Final = re.compile(r"(?:(?:/usr/local|/opt/homebrew)?/etc/nginx|/usr/local/nginx/conf)/+(?=[^/])")
+_MODULES: Final = frozenset({"modules", "modules-enabled"})
+"""Directories whose files load modules, and forward nothing."""
 
 _HEADERS: Final = b"""
 proxy_set_header Host $http_host;
@@ -65,7 +71,7 @@ def unread(path: Path, missing: Missing) -> LoadBalancerFile:
 def _read(path: Path, fingerprint: Callable[[str], str]) -> Evidence[Balancing]:
     from symphony_doctor.formats.proxies import by_content  # noqa: PLC0415 - only where there is a load balancer
 
-    found = read_file(path, FILE_LIMIT)
+    found = read_text(path, FILE_LIMIT)
     if isinstance(found, Missing):
         return found
 
@@ -90,29 +96,48 @@ class _Includes:
 
     def __call__(self, pattern: str) -> Iterator[tuple[str, bytes]]:
         """Yield each file with its content. Raises ``OSError`` with a reason in words."""
+        candidates = [*self._in_copy(pattern), *(base / pattern for base in self.bases)]
         if not glob.has_magic(pattern):
-            candidates = [base / pattern for base in self.bases]
-            path = next((each for each in candidates if each.exists()), candidates[0])
+            path = next((each for each in candidates if each.exists()), self.bases[0] / pattern)
             known = next((text for name, text in _KNOWN.items() if f"/{pattern}".endswith(f"/{name}")), None)
             if known is not None and not path.exists():
                 yield f"{KNOWN}{pattern}", known
             elif path.exists() or path.name not in _WITHOUT_FORWARDING:
                 yield str(path), self._content(path)
             return
-        for base in self.bases:
-            names = sorted(islice(glob.iglob(str(base / pattern)), MOST_FILES + 1))  # noqa: PTH207 - as nginx does
+        for each in candidates:
+            names = sorted(islice(glob.iglob(str(each)), MOST_FILES + 1))  # noqa: PTH207 - as nginx does
             if len(names) > MOST_FILES:
                 raise OSError(f"{pattern} matches more than {MOST_FILES:,} files")
             if names:
                 for name in names:
                     yield name, self._content(Path(name))
                 return
+        # an empty directory includes nothing; one that is not here was not copied, or may not be read
+        directories = [each.parent for each in candidates]
+        if Path(pattern).parent.name not in _MODULES and not any(map(_can_list, directories)):
+            raise FileNotFoundError(pattern)
+
+    def _in_copy(self, absolute: str) -> list[Path]:
+        """Return where a path below /etc/nginx is in a copy of that directory. This machine may have its own nginx."""
+        usual = _USUAL_DIRECTORY.match(absolute)
+        is_copy = usual is not None and not self.bases[0].absolute().is_relative_to(usual[0])
+        return [self.bases[0] / absolute[usual.end() :]] if usual is not None and is_copy else []
 
     def _content(self, path: Path) -> bytes:
-        found = read_file(path, FILE_LIMIT)
+        if path.is_symlink():
+            # as in sites-enabled
+            path = next((each for each in self._in_copy(str(path.readlink())) if each.exists()), path)
+        found = read_text(path, FILE_LIMIT)
         if isinstance(found, Missing):
             raise FileNotFoundError(found.why) if found.is_absence else OSError(found.why)
         self.left -= len(found.value)
         if self.left < 0:
             raise OSError(f"the configuration files up to {path} have more than {TOTAL_LIMIT:,} bytes")
         return found.value
+
+
+def _can_list(pattern: Path) -> bool:
+    """Tell whether the directory of a pattern can be read, as far as its name has no wildcard."""
+    plain = next(each for each in (pattern, *pattern.parents) if not glob.has_magic(str(each)))
+    return os.access(plain, os.R_OK | os.X_OK)

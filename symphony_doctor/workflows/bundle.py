@@ -53,7 +53,7 @@ from symphony_doctor.reports._words import listing
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
-from symphony_doctor.sources.files.reading import read_file
+from symphony_doctor.sources.files.reading import read_text
 from symphony_doctor.sources.logs.parts import tail_of
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
@@ -153,7 +153,7 @@ def register(request: Request, known: Secrets) -> None:
         for secret in (each.password, each.token):
             known.fingerprint(secret or "")
         for path in (each.creds_file, each.nkey_file):
-            found = read_file(path, CONFIG_LIMIT) if path is not None else None
+            found = read_text(path, CONFIG_LIMIT) if path is not None else None
             if isinstance(found, Seen):
                 text = found.value.decode("utf-8", "replace")
                 for span in secret_values.find(text):

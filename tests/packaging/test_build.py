@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tools.release import replace_files
 
 from symphony_doctor.cli import main
+from tools.release import replace_files
 
 TREE = Path(__file__).parents[2]
 

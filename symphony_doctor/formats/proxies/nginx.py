@@ -126,7 +126,7 @@ class _Reader:
                 servers.clear()
                 break
             if each.name == "include":
-                open_ended = f"{each.where}: the included file {self.show(each.arguments[0])} is missing"
+                open_ended = f"{each.where}: {self._not_included(each)}"
             elif each.name == "state":
                 open_ended = f"{each.where}: its servers are in a state file of the running nginx"
             elif each.name == "server":
@@ -179,6 +179,12 @@ class _Reader:
                     )
         return undecided or _NONE
 
+    def _not_included(self, include: Directive) -> str:
+        written = include.arguments[0]
+        if any(sign in written for sign in "*?["):
+            return f"the files of include {self.show(written)} are missing. Copy their directory, too"
+        return f"the included file {self.show(written)} is missing"
+
     def _set(self, outer: Values, block: Iterable[Directive]) -> Values:
         """Return the values that variables can have in a block; those of an ``if`` are further ones."""
         values = dict(outer)
@@ -200,8 +206,7 @@ class _Reader:
             if each.name == "server" and each.block is not None:
                 self._http(each.block, level, _named(each), "", values)
             elif each.name == "include":
-                why = f"the included file {self.show(each.arguments[0])} is missing"
-                self.undecided.append(Missing.of(Reason.UNREADABLE, each.where, why))
+                self.undecided.append(Missing.of(Reason.UNREADABLE, each.where, self._not_included(each)))
             elif each.name in _WITHIN_LOCATION and each.block is not None:
                 title = location
                 if each.name == "location":

@@ -25,7 +25,7 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.sources.discovery.container import Container, Mounted
 from symphony_doctor.sources.discovery.docker import Docker
 from symphony_doctor.sources.discovery.search import FILES, FoundNode, Search, directories_in
-from symphony_doctor.sources.files.reading import is_directory, read_file
+from symphony_doctor.sources.files.reading import is_directory, read_text
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 _VOLUMES = "/var/lib/docker/volumes"
@@ -146,7 +146,7 @@ def _in_folder(folder: Path) -> tuple[Path, ...]:
 
 
 def _own_variables(directory: Path) -> dict[str, str]:
-    own = read_file(directory / ".env", _LIMIT)
+    own = read_text(directory / ".env", _LIMIT)
     return templates_of(own.value.decode("utf-8", "replace")) if isinstance(own, Seen) else {}
 
 
@@ -172,7 +172,7 @@ def _resolved(written: Iterable[tuple[str, str]], variables: Mapping[str, str]) 
 def _described(files: _Files, project: str, docker: Docker, search: Search) -> compose_file.Project:
     contents = []
     for path in files.paths:
-        found = read_file(path, _LIMIT)
+        found = read_text(path, _LIMIT)
         if isinstance(found, Missing):
             raise InputError(f"--docker: {found.why}")
         contents.append((found.value, str(path)))
@@ -216,7 +216,7 @@ def _complete(whole: bytes, described: compose_file.Project) -> compose_file.Pro
 
 
 def _read_other(directory: Path, path: str) -> bytes | None:
-    found = read_file(_clean(directory / path), _LIMIT)
+    found = read_text(_clean(directory / path), _LIMIT)
     return found.value if isinstance(found, Seen) else None
 
 
@@ -361,7 +361,7 @@ def _environment(places: _Places, service: compose_file.Service) -> dict[str, st
 
 
 def _templates(places: _Places, file: compose_file.EnvFile) -> dict[str, str]:
-    found = read_file(places.files.directory / file.path, _LIMIT)
+    found = read_text(places.files.directory / file.path, _LIMIT)
     if isinstance(found, Missing):
         return {}
     return (raw_templates_of if file.is_raw else templates_of)(found.value.decode("utf-8", "replace"))

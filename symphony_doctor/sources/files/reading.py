@@ -10,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from symphony_doctor.formats.encodings import as_utf8
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 
 _KINDS = (
@@ -36,6 +37,15 @@ def read_file(path: Path | str, limit: int, where: str | None = None) -> Evidenc
     except (OSError, ValueError) as error:
         return read_failure(error, where, "a file")
     return read_open(handle, limit, where)
+
+
+def read_text(path: Path | str, limit: int) -> Evidence[bytes]:
+    """Read a text file that a person saved, as ``read_file`` does, and return it in UTF-8 without a byte order mark.
+
+    Not for files that the server reads or the doctor changes: their encoding is evidence.
+    """
+    found = read_file(path, limit)
+    return found if isinstance(found, Missing) else Seen(as_utf8(found.value), found.where)
 
 
 def read_files(folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:

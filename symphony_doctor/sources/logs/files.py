@@ -16,6 +16,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
+from symphony_doctor.sources.files.packed import SUFFIXES
 from symphony_doctor.sources.files.reading import read_failure
 from symphony_doctor.sources.logs.parts import LogPart, log_part_of
 from symphony_doctor.sources.observation import GivenLog
@@ -29,8 +30,8 @@ if TYPE_CHECKING:
 _MOST_FILES: Final = 32
 _MOST_ENTRIES: Final = 100_000
 # nats-server's own (nats.log.2026.11.25.22.23.14.123456789), then logrotate's by date and by number
-_BY_TIME: Final = lazy_pattern(r"\.\d{4}(?:\.\d\d){5}\.\d+(?:\.gz)?|-\d{8}(?:-?\d+)?(?:\.gz)?")
-_BY_NUMBER: Final = lazy_pattern(r"\.(\d{1,4})(?:\.gz)?")
+_BY_TIME: Final = lazy_pattern(r"\.\d{4}(?:\.\d\d){5}\.\d+|-\d{8}(?:-?\d+)?")
+_BY_NUMBER: Final = lazy_pattern(r"\.(\d{1,4})")
 
 
 def locate(directory: Path, configured: str, files: FileSystem = LOCAL) -> Path | None:
@@ -57,6 +58,7 @@ def rotated(path: Path, files: FileSystem = LOCAL) -> tuple[Path, ...]:
         if not name.startswith(path.name):
             continue
         rest = name[len(path.name) :]
+        rest = rest.rpartition(".")[0] if rest.endswith(SUFFIXES) else rest
         if _BY_TIME.fullmatch(rest):
             by_time.append(name)
         elif numbered := _BY_NUMBER.fullmatch(rest):

@@ -1,19 +1,23 @@
-"""The end of a log file that a budget allows, block by block; gzipped ones are unpacked."""
+"""The end of a log file that a budget allows, block by block; compressed ones are unpacked."""
 
 from __future__ import annotations
 
 import codecs
-import zlib
+import errno
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.encodings import wide_encoding
 from symphony_doctor.formats.logs.lines import Clock, read_line
 from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.files import packed
 from symphony_doctor.sources.files.file_system import LOCAL, LogFiles, OpenLog
 
 LIMIT: Final = 64 * 1024
@@ -28,7 +32,7 @@ def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL) -> 
 
     With ``since`` (Unix seconds) all lines from that time on, as far as ``SINCE_LIMIT`` allows.
     """
-    if path.suffix == ".gz":
+    if path.suffix in packed.SUFFIXES:
         return None
     try:
         log = files.open_log(path)
@@ -37,9 +41,16 @@ def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL) -> 
     try:
         if not log.is_regular:
             return None
+        head = log.read(packed.HEAD, 0)
+        if packed.packing_of(head) is not None:
+            return None
         limit = LIMIT if since is None else SINCE_LIMIT
         start = max(0, log.size - limit)
-        data = log.read(limit, start)
+        if (encoding := wide_encoding(head)) is not None:
+            # secrets are masked in the text, and would not be found between zero bytes
+            data = b"".join(_as_utf_8(_blocks(log, start - start % _UNIT, log.size), encoding))
+        else:
+            data = log.read(limit, start)
     except OSError:
         return None
     finally:
@@ -63,17 +74,15 @@ def _from(data: bytes, since: float, clock: Clock) -> bytes:
 
 
 UNPACKED_LIMIT: Final = 256 * 1024 * 1024
-"""Bytes that a gzipped file may unpack to; of a larger one the end is not known, and it is left out."""
+"""Bytes that a compressed file may unpack to; of a larger one the end is not known, and it is left out."""
 
 TAIL: Final = 512 * 1024
 """Bytes that are looked at where there is no time for more."""
 
 BLOCK: Final = 256 * 1024
 
-_GZIP: Final = b"\x1f\x8b"
-
-_UTF_16: Final = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
-"""By the mark that such a file begins with."""
+_UNIT: Final = 4
+"""Text in UTF-16 or UTF-32 can be read from each multiple of this offset."""
 
 
 class LogPart(Struct, frozen=True):
@@ -92,29 +101,23 @@ class LogPart(Struct, frozen=True):
 
 def log_part_of(path: Path, log: OpenLog, left: int, deadline: Deadline) -> tuple[LogPart, int, bool]:
     """Return the end of a file that the budget allows, its size, and whether it is the whole file."""
-    mark = log.read(len(_GZIP), 0)
-    if mark == _GZIP:
-        kept, offset, whole = _unpacked(log, left, deadline)
+    head = log.read(packed.HEAD, 0)
+    blocks: Callable[[int], Iterator[bytes]]
+    if (packing := packed.packing_of(head)) is not None:
+        kept, offset, whole, head = _unpacked(log, packing, left, deadline)
         size = offset + sum(map(len, kept))
-        return LogPart(path, offset, size, log.written_at, lambda at: _kept(kept, offset, at)), size - offset, whole
-    size = log.size
-    offset = max(0, size - left)
-    encoding = _UTF_16.get(mark)
-    if encoding is not None:
-        # two bytes are one character
-        offset -= offset % 2
-        return (
-            LogPart(
-                path, offset, size, log.written_at, lambda at: _as_utf_8(_blocks(log, at - at % 2, size), encoding)
-            ),
-            size - offset,
-            offset == 0,
-        )
-    return (
-        LogPart(path, offset, size, log.written_at, lambda at: _blocks(log, at, size)),
-        size - offset,
-        offset == 0,
-    )
+        blocks = partial(_kept, kept, offset)
+    else:
+        size = log.size
+        offset = max(0, size - left)
+        whole = offset == 0
+        blocks = partial(_blocks, log, end=size)
+    encoding = wide_encoding(head)
+    if encoding is None:
+        return LogPart(path, offset, size, log.written_at, blocks), size - offset, whole
+    offset -= offset % _UNIT
+    part = LogPart(path, offset, size, log.written_at, lambda at: _as_utf_8(blocks(at - at % _UNIT), encoding))
+    return part, size - offset, whole
 
 
 def _blocks(log: OpenLog, at: int, end: int) -> Iterator[bytes]:
@@ -138,32 +141,31 @@ def _kept(kept: deque[bytes], begin: int, at: int) -> Iterator[bytes]:
         begin += len(block)
 
 
-def _unpacked(log: OpenLog, left: int, deadline: Deadline) -> tuple[deque[bytes], int, bool]:
-    """Unpack a file and keep its end: the blocks, where they begin, and whether they are all.
+def _unpacked(log: OpenLog, packing: str, left: int, deadline: Deadline) -> tuple[deque[bytes], int, bool, bytes]:
+    """Unpack a file and keep its end: the blocks, where they begin, whether they are all, and the first bytes.
 
-    A damaged file gives what could be unpacked.
+    A damaged file gives what could be unpacked. Raises ``OSError`` where that is nothing.
     """
-    import gzip  # noqa: PLC0415 - only where there is such a file
-
     kept: deque[bytes] = deque()
     total = size = 0
-    whole = True
-    with log.stream() as packed, gzip.GzipFile(fileobj=packed) as file:
+    whole, head = True, b""
+    with log.stream() as file, closing(packed.unpack(file, packing, BLOCK)) as blocks:
         try:
-            while block := file.read(BLOCK):
+            for block in blocks:
                 _in_time(deadline)
+                head = head or block[: packed.HEAD]
                 kept.append(block)
                 total += len(block)
                 size += len(block)
                 while size > left:
                     size -= len(kept.popleft())
                 if total > UNPACKED_LIMIT:
-                    return deque(), 0, False
-        except TimeoutError:
-            raise
-        except (EOFError, OSError, zlib.error):
+                    raise packed.refusal(f"it contains more than {UNPACKED_LIMIT:,} bytes")
+        except EOFError:
+            if not total:
+                raise OSError(errno.EIO, f"it is a damaged {packing} file") from None
             whole = False
-    return kept, total - size, whole and size == total
+    return kept, total - size, whole and size == total, head
 
 
 def _in_time(deadline: Deadline) -> None:

@@ -21,7 +21,7 @@ from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.sources.child_environment import child_environment
-from symphony_doctor.sources.files.reading import list_directory, read_file
+from symphony_doctor.sources.files.reading import list_directory, read_text
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, checked_tls, creds_file, nkey_file
 
 _LIMIT = 1024 * 1024
@@ -114,7 +114,7 @@ def selected_context(environment: Mapping[str, str]) -> str:
     """Return the name that ``nats context select`` wrote, empty where there is none."""
     if not environment.get("XDG_CONFIG_HOME") and not environment.get("HOME"):
         return ""
-    found = read_file(_folder(environment) / "context.txt", _LIMIT)
+    found = read_text(_folder(environment) / "context.txt", _LIMIT)
     return found.value.decode("utf-8", "replace").strip() if isinstance(found, Seen) else ""
 
 
@@ -173,7 +173,7 @@ def _saved(name: str, environment: Mapping[str, str], option: str, *, looks_up: 
     if "/" in name or name in {"", ".", ".."}:
         raise InputError(f"{option}: {name!r} is not a valid context name; `nats context ls` lists all contexts")
     path = _folder(environment) / "context" / f"{name}.json"
-    found = read_file(path, _LIMIT)
+    found = read_text(path, _LIMIT)
     if isinstance(found, Missing):
         raise InputError(f"{option} {name}: {found.why}; `nats context ls` lists all contexts")
     try:

@@ -15,6 +15,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.errors import InputError
+from symphony_doctor.formats.encodings import wide_encoding
 from symphony_doctor.formats.nats import jwt, nkey
 from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.formats.nats.seeds import MadeUser
@@ -23,7 +24,7 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
-from symphony_doctor.sources.files.reading import read_file
+from symphony_doctor.sources.files.reading import read_file, read_text
 from symphony_doctor.sources.node.tokens import token_of
 
 _LIMIT = 1024 * 1024
@@ -91,7 +92,7 @@ def _context(tls: Tls, _versions: tuple[int, ...], *, checks_name: bool) -> ssl.
     context.check_hostname = checks_name
     for path in tls.of_nodes if tls.authority is None else ():
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        found = read_file(path, _LIMIT)
+        found = read_text(path, _LIMIT)
         with suppress(OSError, ValueError):  # checks report a file that cannot be used
             context.load_verify_locations(
                 cadata=found.value.decode("ascii", "ignore") if isinstance(found, Seen) else ""
@@ -146,6 +147,9 @@ def checked_tls(authority: Path | None, certificate: Path | None, key: Path | No
         found = read_file(path, _LIMIT) if path is not None else None
         if isinstance(found, Missing):
             raise InputError(f"{option}: {found.why}")
+        # OpenSSL opens these files itself
+        if found is not None and (encoding := wide_encoding(found.value)):
+            raise InputError(f"{option}: {path} is in {encoding}. Save it as UTF-8")
     tls = Tls(authority, certificate, key)
     if tls != Tls():
         tls.context()
@@ -164,7 +168,7 @@ def _unusable(certificate: Path, key: Path | None, error: OSError | ValueError) 
 
 def creds_file(path: Path, option: str = "--creds") -> Credentials:
     """Check that a .creds file is there, readable and holds a JWT and a seed; raise ``InputError``."""
-    found = read_file(path, _LIMIT)
+    found = read_text(path, _LIMIT)
     if isinstance(found, Missing):
         raise InputError(f"{option}: {found.why}")
     user = _user(found.value.decode("utf-8", "replace"))
@@ -231,7 +235,7 @@ def _from_file(path: Path, user: Token | None) -> dict[str, Callable[..., bytes 
 
 def _again(path: Path) -> str:
     """Return the content of a checked file. Raises ``OSError`` where it is gone by now."""
-    found = read_file(path, _LIMIT)
+    found = read_text(path, _LIMIT)
     if isinstance(found, Missing):
         raise OSError(found.why)
     return found.value.decode("utf-8", "replace")
@@ -239,7 +243,7 @@ def _again(path: Path) -> str:
 
 def nkey_file(path: Path, option: str = "--nkey") -> Credentials:
     """Check that an nkey file is there, readable and holds the seed of a user; raise ``InputError``."""
-    found = read_file(path, _LIMIT)
+    found = read_text(path, _LIMIT)
     if isinstance(found, Missing):
         raise InputError(f"{option}: {found.why}")
     if not nkey.seeds_of(found.value.decode("utf-8", "replace"), nkey.Kind.USER):

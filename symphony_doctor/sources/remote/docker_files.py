@@ -20,6 +20,7 @@ from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.discovery.docker import Docker, docker_of
 from symphony_doctor.sources.files.file_system import UnreachedError
+from symphony_doctor.sources.files.packed import SUFFIXES
 from symphony_doctor.sources.remote.files import RemoteFiles
 from symphony_doctor.sources.remote.script import FILE_LIMIT, HostFacts, LogEnd, Query, Status
 from symphony_doctor.sources.remote.session import LIMIT, RemoteSession
@@ -138,7 +139,7 @@ class _Archives:
             entry = self._entry(real)
             if entry is None or not entry.isreg():
                 return LogEnd(Status(_kind(entry)), 0, 0, 0.0, b"")
-            content = b"" if path.endswith(".gz") and entry.size > budget else self._end(real, budget)
+            content = b"" if path.endswith(SUFFIXES) and entry.size > budget else self._end(real, budget)
         except _CopyError:
             return LogEnd(_UNKNOWN, 0, 0, 0.0, b"")
         return LogEnd(Status("f"), hash(real), max(entry.size, len(content)), float(entry.mtime), content)

@@ -91,7 +91,7 @@ log() {
     case $s in ''|*[!0-9]*) s=0;; esac
     m=$(stat -Lc %Y "$1" 2>/dev/null || stat -Lf %m "$1" 2>/dev/null || echo 0)
     c=$s
-    if [ "$c" -gt "$left" ]; then case $1 in *.gz) c=0;; *) c=$left;; esac; fi
+    if [ "$c" -gt "$left" ]; then case $1 in *.gz|*.bz2|*.xz|*.zst|*.zip) c=0;; *) c=$left;; esac; fi
     left=$((left-c))
   fi
   printf '%s%s%s %s %s %s %s\n' "$k" "$r" "$h" "$i" "$s" "$m" "$c"

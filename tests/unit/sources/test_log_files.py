@@ -170,7 +170,7 @@ def test_every_byte_is_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(os, "pread", counted)
     one(path)
     magic, *blocks = asked
-    assert magic == (0, 2)
+    assert magic == (0, 512)
     assert sum(length for _, length in blocks) == size
     assert [at for at, _ in blocks] == sorted({at for at, _ in blocks})
 

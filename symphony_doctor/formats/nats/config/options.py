@@ -58,10 +58,13 @@ def _block(config: Map, known: Mapping[str, Kind]) -> Iterator[Problem]:
         name = entry.key.lower()
         kind = known.get(name)
         if kind is None:
-            if not entry.referenced:
+            if not entry.referenced and entry.key.startswith("\ufeff"):
+                yield Problem(
+                    entry.position, "the file begins with a byte order mark, which nats-server does not accept"
+                )
+            elif not entry.referenced:
                 shown = entry.key if is_key_name(entry.key) else "this key"
-                mark = ": the file begins with a byte order mark" if entry.key.startswith("\ufeff") else ""
-                yield Problem(entry.position, f"unknown field {shown}{mark}")
+                yield Problem(entry.position, f"unknown field {shown}")
             continue
         yield from _entry(entry, name, kind, block_of(known, name))
 

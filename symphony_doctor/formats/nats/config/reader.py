@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.encodings import refuse_wide
 from symphony_doctor.formats.nats.config.cursor import Token, decoded
 from symphony_doctor.formats.nats.config.lexer import Source
 from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar, Unknown, Value
@@ -106,13 +107,21 @@ class _Reader:
         self.asked: set[str] = set()
 
     def file(self, data: bytes, file: str, including: tuple[str, ...]) -> Map:
+        refuse_wide(data, file)
         if b"\0" in data:
             offset = data.index(b"\0")
             line = data.count(b"\n", 0, offset) + 1
             place = Position(file, line, offset - data.rfind(b"\n", 0, offset))
             raise FormatError(place, "a text file", "a zero byte: this is binary data")
-        source = Source(decoded(data), file)
-        return self._map(_raw(source), [], (*including, file))
+        text = decoded(data)
+        try:
+            raw = _raw(Source(text, file))
+        except FormatError:
+            if not text.startswith("\ufeff"):
+                raise
+            # it is read as a key, so that a comment or an empty line after it is an error
+            raise FormatError(Position(file, 1, 1), "a key or a comment", "a byte order mark") from None
+        return self._map(raw, [], (*including, file))
 
     def _map(self, raw: _RawMap, scopes: list[_Scope], path: tuple[str, ...]) -> Map:
         scope = _Scope({}, set())

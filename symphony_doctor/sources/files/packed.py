@@ -1,0 +1,86 @@
+"""Compressed files and archives, told by their first bytes, and the content of those that hold one file."""
+
+from __future__ import annotations
+
+import errno
+import importlib
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from typing import IO, Final
+
+HEAD: Final = 512
+"""Bytes at the beginning of a file that tell its format."""
+
+SUFFIXES: Final = (".gz", ".bz2", ".xz", ".zst", ".zip")
+"""Of the formats that are unpacked."""
+
+_MARKS: Final = {
+    "gzip": (b"\x1f\x8b",),
+    "bzip2": tuple(b"BZh%d" % level for level in range(1, 10)),
+    "xz": (b"\xfd7zXZ\0",),
+    "zstd": (b"\x28\xb5\x2f\xfd",),
+    "zip": (b"PK\x03\x04", b"PK\x05\x06"),
+    "lz4": (b"\x04\x22\x4d\x18",),
+    "7z": (b"7z\xbc\xaf\x27\x1c",),
+    "rar": (b"Rar!\x1a\x07",),
+    "compress": (b"\x1f\x9d",),
+}
+# zstd is part of Python since 3.14, and a Python may be built without any of the others
+_MODULES: Final = {"gzip": "gzip", "bzip2": "bz2", "xz": "lzma", "zstd": "compression.zstd"}
+_TAR: Final = 257
+
+
+def packing_of(head: bytes) -> str | None:
+    """Return the name of the compression or archive format that a file begins with."""
+    if head.startswith((b"ustar\0", b"ustar  \0"), _TAR):
+        return "tar"
+    return next((name for name, marks in _MARKS.items() if head.startswith(marks)), None)
+
+
+def refusal(why: str) -> OSError:
+    """Return the error for a file that is not unpacked."""
+    return OSError(errno.ENOTSUP, f"{why}; unpack it first")
+
+
+def unpack(packed: IO[bytes], packing: str, size: int) -> Generator[bytes]:
+    """Yield the content in blocks of ``size``. Raises ``EOFError`` where it is damaged, else ``OSError``."""
+    try:
+        with _opened(packed, packing) as file:
+            block = file.read(size)
+            if (inner := packing_of(block)) is not None:
+                raise refusal(f"it is packed with {inner} and {packing}")  # noqa: TRY301
+            while block:
+                yield block
+                block = file.read(size)
+    except Exception as error:  # each library has errors of its own, without a common base
+        if isinstance(error, OSError) and error.errno == errno.ENOTSUP:
+            raise
+        raise EOFError from error
+
+
+@contextmanager
+def _opened(packed: IO[bytes], packing: str) -> Iterator[IO[bytes]]:
+    if packing == "zip":
+        with _only_file(packed) as file:
+            yield file
+        return
+    try:
+        module = importlib.import_module(_MODULES[packing])
+    except (KeyError, ImportError):
+        raise refusal(f"it is packed with {packing}") from None
+    with module.open(packed, "rb") as file:
+        yield file
+
+
+def _only_file(packed: IO[bytes]) -> IO[bytes]:
+    import zipfile  # noqa: PLC0415 - only where there is such a file
+
+    archive = zipfile.ZipFile(packed)
+    # macOS adds the attributes of each file as another one
+    files = [each for each in archive.infolist() if not each.is_dir() and not each.filename.startswith("__MACOSX/")]
+    if len(files) != 1:
+        raise refusal(f"it is a zip archive of {len(files)} files")
+    # zipfile unpacks other methods without a bound on memory
+    if files[0].flag_bits & 1 or files[0].compress_type not in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED}:
+        raise refusal("it is a zip archive with a password or an unusual compression")
+    return archive.open(files[0])

@@ -1,0 +1,57 @@
+"""The table of limits in docs/input.md has the values of the code."""
+
+from __future__ import annotations
+
+import re
+from importlib import import_module
+from pathlib import Path
+
+PAGE = (Path(__file__).parents[2] / "docs" / "input.md").read_text()
+UNITS = {"": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
+CONSTANTS = {
+    "`nats.config`, each of its includes, `symphony.config`: size": "sources.node.directory.CONFIG_LIMIT",
+    "`nats.config`: levels of nesting": "formats.nats.config.lexer.MOST_LEVELS",
+    "`nats.config`: includes": "formats.nats.config.reader.MOST_INCLUDES",
+    "`symphony.config`: levels of nesting": "formats.json_places.MAX_DEPTH",
+    "`symphony.config`: values": "formats.json_places.MAX_VALUES",
+    "JWT file: size": "sources.node.accounts.SMALL_LIMIT formats.nats.jwt.MAX_SIZE",
+    "`meta.inf` of a stream: size": "sources.node.store.META_LIMIT",
+    "Directory of a node: entries": "sources.files.file_system.MOST_ENTRIES",
+    "Credentials, nkey, certificate or key: size": "sources.nats.credentials._LIMIT sources.node.certificates._LIMIT",
+    "Context of the `nats` command line: size": "sources.nats.context._LIMIT",
+    "Inventory: size": "sources.inventory_file._LIMIT",
+    "Inventory: levels of nesting": "formats.toml_places._MOST_DEPTH",
+    "Report for `--baseline` or `compare`: size": "cli.baseline._LIMIT",
+    "Compose file or `.env`: size": "sources.discovery.compose._LIMIT",
+    "Load balancer: size of one file": "sources.load_balancer.FILE_LIMIT",
+    "nginx: size of all includes": "sources.load_balancer.TOTAL_LIMIT",
+    "nginx: files of one include": "sources.load_balancer.MOST_FILES",
+    "nginx: directives": "formats.proxies.nginx_tree.MOST_DIRECTIVES",
+    "nginx and Caddy: levels of nesting": "formats.proxies.nginx_tree.DEPTH formats.proxies.caddy._DEPTH",
+    "Log: the end that is read, with rotated files": "sources.logs.files.BUDGET",
+    "Log: rotated files": "sources.logs.files._MOST_FILES",
+    "Log: size of a compressed file when unpacked": "sources.logs.parts.UNPACKED_LIMIT",
+    "Log: the part of a line that is read": "formats.logs.lines.MAX_LINE",
+    "Bundle: size of one file when unpacked": "sources.archive.FILE_LIMIT",
+    "Bundle: size when unpacked": "sources.archive.TOTAL_LIMIT",
+    "Bundle: files": "sources.archive._MOST_FILES",
+}
+
+
+def constant(name: str) -> object:
+    module, _, attribute = name.rpartition(".")
+    return getattr(import_module(f"symphony_doctor.{module}"), attribute)
+
+
+def test_each_row_has_the_value_of_its_constants() -> None:
+    rows = re.findall(r"^\| (.+) \| ([\d,]+) ?(\w*) \|$", PAGE.partition("## Limits")[2], re.MULTILINE)
+
+    documented = {title: {int(number.replace(",", "")) * UNITS[unit]} for title, number, unit in rows}
+
+    assert documented == {title: set(map(constant, names.split())) for title, names in CONSTANTS.items()}
+
+
+def test_the_limits_of_a_bundle_by_its_own_size() -> None:
+    documented = [(int(size) * UNITS["MiB"], int(times)) for size, times in re.findall(r"(\d+) MiB plus (\d+)", PAGE)]
+
+    assert documented == [constant("sources.archive._TOTAL"), constant("sources.archive._FILE")]
