@@ -109,12 +109,13 @@ def test_cf001_near_miss_a_link_that_root_does_not_follow(name: str, tree: Path)
     assert f"{path} is behind a link to /dev/zero" in json.dumps(done.check("CF001"))
 
 
-def test_cf001_fault_no_permission(tree: Path) -> None:
-    """A file that the user of the doctor may not read is an error that says so, and what to do."""
+def test_cf001_near_miss_no_permission(tree: Path) -> None:
+    """A file that the user of the doctor may not read is not a fault of the node: the check is skipped."""
     (tree / "node2" / "nats.config").chmod(0)
     done = diagnose(tree, powerless=True)
-    assert done.status == 1
-    assert "permission denied; run as its owner or as root" in done.findings("CF001")[0]["detail"]
+    assert "CF001" not in done.codes
+    assert done.check("CF001")["unproven"]
+    assert "permission denied; run as its owner or as root" in done.check("CF001")["reason"]
 
 
 @pytest.mark.parametrize("locked", ["node2", "node2/accounts", "node2/storage/jetstream"])
@@ -145,7 +146,7 @@ def test_node_directory_in_a_locked_one(tree: Path) -> None:
     finally:
         outer.chmod(0o700)
     assert done.status == 1
-    assert {"CF001", "CF008"} <= done.codes
+    assert done.codes & {"CF001", "CF008"} == {"CF008"}
     assert "permission denied" in done.out
 
 

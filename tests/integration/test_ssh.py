@@ -211,12 +211,10 @@ def test_half_of_the_files_are_not_permitted(tree: Path, tmp_path_factory: pytes
         there = run(remote, *behind(remote, tree, *NODES))
 
     (tree / "node2" / "storage").chmod(0o700)
-    assert there.status == here.status == 1
+    assert there.status == here.status == 3
     assert {each["id"] for each in there.report["findings"]} == {each["id"] for each in here.report["findings"]}
     assert [each["status"] for each in there.report["checks"]] == [each["status"] for each in here.report["checks"]]
-    (finding,) = there.findings("CF001")
-    assert finding["nodes"] == ["node2"]
-    assert "permission denied on its host; connect as its owner, or read with --sudo" in finding["detail"]
+    assert "permission denied on its host; connect as its owner, or read with --sudo" in there.check("CF001")["reason"]
 
 
 def test_sudo_that_would_ask_is_said(tree: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
