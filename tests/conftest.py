@@ -51,6 +51,7 @@ _SECONDS = {
     "test_restart": 52, "test_replica_content": 39, "test_bundles": 39, "test_chaos": 37, "test_remedies": 37,
     "test_quiet_faults": 35, "test_deadlines": 35, "test_nats_cli": 34, "test_canaries": 32, "test_tls": 31,
     "test_healthy": 31, "test_masked": 30, "test_places": 40,
+    "test_untidy_fix": 90, "test_untidy_join": 80,
 }  # fmt: skip
 """What the longest files take, measured in December 2026: it decides the order alone."""
 

@@ -22,6 +22,7 @@ from tests.untidy.site import Site, connected
 WITHIN = 120.0
 """Seconds for anything that heals by itself. A mirror that lost its origin can wait 40 s for its next attempt."""
 
+_MOST_SKIPPED = 5
 _RECORD_OVERHEAD = 60
 """More than the bytes that a server counts for a message beside its subject and data."""
 
@@ -58,7 +59,10 @@ async def audit(site: Site, *, is_last: bool = False, within: float = WITHIN) ->
                 for consumer, each in record.consumers.items()
                 if not each.may_restart
             )
-    return [*found, *_repeated(site), *_claims(site)]
+    found += [*_repeated(site), *_claims(site)]
+    # pytest shortens the list in a failed assertion
+    print("audit:", *found or ["no complaints"], sep="\n  ")  # noqa: T201
+    return found
 
 
 async def restart(site: Site) -> None:
@@ -213,7 +217,8 @@ def _compare(site: Site, name: Name, stored: list[Message]) -> Iterator[str]:
     known = set(expected).union(*(each.uncertain for each in records))
     counts = Counter(each.identity for each in stored)
     missing = [each for each in expected.values() if each.identity not in counts]
-    if lost := [each.sequence for each in missing if not _may_be_gone(record, each, stored)]:
+    lost = [each.sequence for each in missing if not _may_be_gone(record, each, stored)]
+    if len(lost) > (_MOST_SKIPPED if record.may_skip else 0):
         yield f"acknowledged messages are missing: {_some(lost)}"
     if doubled := [each.sequence for each in stored if counts[each.identity] > 1]:
         yield f"messages are doubled: {_some(doubled)}"

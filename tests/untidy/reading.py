@@ -90,6 +90,9 @@ async def messages_on(client: Client, stream: str, server: str) -> list[Message]
             if await _leader(client, stream) == server:
                 return found
         elif leader:
+            if client.connected_server_version.minor == 10:
+                # a new leader takes up to 0.6 s to find its position in its sources, and must not be replaced meanwhile
+                await asyncio.sleep(1.5)
             await _step_down(client, stream, server)
         await asyncio.sleep(0.3)
     raise LabError(f"{server} does not become the leader")

@@ -49,5 +49,7 @@ class StreamRecord:
     """published or deleted without a confirmation: these may be there or not"""
     consumers: dict[str, ConsumerRecord] = field(default_factory=dict)
     published: int = 0
+    may_skip: bool = False
+    """the loss of a few sourced messages was confirmed"""
     may_be_lost: bool = False
     """it was in memory only, and its loss is expected"""

@@ -29,6 +29,7 @@ class Site:
     """The lab's directory, the streams of the data set that its server supports, and a record of every stream."""
 
     root: Path
+    minor_version: int = 0
     streams: tuple[Stream, ...] = ()
     records: dict[Name, StreamRecord] = field(default_factory=dict)
 
@@ -81,7 +82,8 @@ async def _fill(site: Site) -> None:
     lab = site.lab
     keys = {each.name: each.key for each in (lab.keys.identity.symphony, *lab.keys.users)}
     async with lab.system_client() as system:
-        has_ttls = system.connected_server_version.minor > 10
+        site.minor_version = system.connected_server_version.minor or 0
+    has_ttls = site.minor_version > 10
     site.streams = tuple(each for each in data.STREAMS if has_ttls or "allow_msg_ttl" not in each.settings)
     site.records = {(each.account, each.name): StreamRecord() for each in site.streams}
     async with connected(site) as connections:

@@ -43,7 +43,7 @@ def test_the_audit_reports_each_kind_of_harm(tmp_path: Path) -> None:
                 "alice > KV_prices: acknowledged messages are missing",
                 "alice > TAGGED: messages are doubled: 2",
                 "alice > HOLES: messages were deleted, or never published: 1",
-                "alice > ARCHIVE: acknowledged messages are missing: 25",
+                "alice > ARCHIVE: acknowledged messages are missing",
                 "alice > AUDIT_COPY: does not follow AUDIT",
                 "alice > ORDERS: consumer billing went back",
                 "alice > ORDERS: consumer billing delivered acknowledged messages again",
@@ -78,10 +78,11 @@ async def _harm(one: Site) -> None:
             body = {"stream_name": "ORDERS", "config": config}
             await buckets.request(client, f"CONSUMER.DURABLE.CREATE.ORDERS.{name}", body)
     async with one.lab.client("tight") as client:
-        used = (await buckets.request(client, "INFO"))["storage"]
         await buckets.create_streams(client, [{"name": "BALLAST", "subjects": ["ballast"]}])
-        for size in (900_000, 3_000_000 - used - 900_000 - 2 * len("ballast") - 2 * 30 - 1):
-            await buckets.put(client, "ballast", b"x" * size)
+        size = 1 << 19
+        while size:
+            if b'"error"' in (await client.request("ballast", b"x" * size, timeout=60)).data:
+                size //= 2
 
 
 @pytest.mark.thorough

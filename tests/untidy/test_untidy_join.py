@@ -1,0 +1,216 @@
+"""``join`` on untidy data and under load: completed, undone, and interrupted at each of its phases."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shutil
+import signal
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from symphony_doctor.lab import sample_data
+from symphony_doctor.remedies.join_record import FOLDER, Phase
+from tests.integration.servers import NEWEST, OLDEST, server_of
+from tests.untidy import audit, clients, commands, data, site, variants
+from tests.untidy.commands import NODES, Done
+from tests.untidy.site import Site
+
+pytestmark = pytest.mark.cluster
+
+_DELAY = 40
+"""Seconds. A server deletes the streams that its meta group does not know 30 s after it has a leader."""
+
+_PHASES = [
+    each
+    for each in Phase
+    if each not in {Phase.CONFIGURED_ONLY, Phase.ALONE, Phase.REPLICATED, Phase.COMPLETE, Phase.WITHDRAWN}
+]
+_SEQUELS = pytest.mark.parametrize("sequel", ["continued", "undone"])
+
+
+async def _join(
+    one: Site,
+    *options: str,
+    nodes: tuple[str, ...] = NODES,
+    service: str = "",
+    stop_when: Callable[[], Awaitable[None]] | None = None,
+    stop_with: signal.Signals = signal.SIGKILL,
+) -> Done:
+    """Run join. If it asks to confirm losses, run it again with these confirmations."""
+    command = commands.join(one, *options, nodes=nodes, service=service)
+    confirmed: set[str] = set()
+    while True:
+        done = await commands.run(command, stop_when=stop_when, stop_with=stop_with)
+        names = set(re.findall(r"--yes-destructive[ =]'?([\w.-]*\w)", done.output)) - {"NAME"} - confirmed
+        if done.status <= 0 or not names:
+            return done
+        _expect_losses(one, names, is_undo="--undo" in options)
+        confirmed |= names
+        command += [word for name in sorted(names) for word in ("--yes-destructive", name)]
+
+
+def _expect_losses(one: Site, names: set[str], *, is_undo: bool) -> None:
+    """Accept the losses that the servers cannot avoid. Any other is a fault, confirmed or not."""
+    for (_, stream), record in one.records.items():
+        if stream not in names:
+            continue
+        is_in_memory = record.config["storage"] == "memory"
+        record.may_be_lost |= is_in_memory and one.minor_version < 15
+        record.may_skip |= is_undo and "sources" in record.config
+        for each in record.consumers.values():
+            # a backup from a cluster lacks the acknowledgements after the oldest pending message
+            each.may_restart |= (record.may_be_lost or is_undo) if is_in_memory else "mem_storage" in each.config
+
+
+async def _assert_cluster(one: Site, done: Done, nodes: tuple[str, ...] = NODES) -> None:
+    assert sorted(each.name for each in one.lab.nodes if each.pid is not None) == sorted(nodes)
+    assert await audit.after_change(one) == []
+    left = await variants.single_replicas(one)
+    # new nodes have no tags
+    assert left == data.UNFIT | {("alice", "TAGGED")}
+    assert variants.unnamed(left, done.output) == []
+    assert _is_joined(done)
+
+
+def _is_joined(done: Done) -> bool:
+    """Tell whether join did its work. Its status is 1 then too, because some streams keep a single replica."""
+    return done.status in {0, 1} and "now one cluster" in " ".join(done.output.split())
+
+
+async def _assert_instance(one: Site, done: Done, config: bytes) -> None:
+    assert done.status == 0
+    assert [each.name for each in one.lab.nodes if each.pid is not None] == ["node1"]
+    assert _config(one) == config
+    assert await audit.after_change(one) == []
+
+
+def _config(one: Site) -> bytes:
+    return (one.root / "node1" / "nats.config").read_bytes()
+
+
+@variants.every_server
+def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
+            async with clients.busy(one):
+                done = await _join(one)
+            await _assert_cluster(one, done)
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+@pytest.mark.thorough
+@variants.every_server
+def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
+            config = _config(one)
+            async with clients.busy(one):
+                assert _is_joined(await _join(one))
+                done = await _join(one, "--undo")
+            await _assert_instance(one, done, config)
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+async def _reaches(one: Site, phase: Phase) -> None:
+    """Wait until the record of the join says that a phase is complete."""
+    folder = one.root / "journal" / FOLDER
+    while not any(json.loads(each.read_bytes())["phase"] == phase for each in folder.glob("*.json")):  # noqa: ASYNC110
+        await asyncio.sleep(0.005)
+
+
+async def _finish(one: Site, disturbed: Callable[[], Awaitable[None]], sequel: str) -> None:
+    config = _config(one)
+    async with clients.busy(one):
+        await disturbed()
+        done = await (_join(one) if sequel == "continued" else _join(one, "--undo"))
+    await (_assert_cluster(one, done) if sequel == "continued" else _assert_instance(one, done, config))
+
+
+@pytest.mark.thorough
+@_SEQUELS
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=lambda each: each.name)
+@pytest.mark.parametrize("phase", _PHASES, ids=lambda each: each.name)
+@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+def test_a_join_that_is_stopped_loses_nothing(
+    tmp_path: Path, version: str, phase: Phase, number: signal.Signals, sequel: str
+) -> None:
+    async def stop(one: Site) -> None:
+        if _is_joined(await _join(one, stop_when=partial(_reaches, one, phase), stop_with=number)):
+            pytest.skip(f"the join did not stay in phase {phase.name}")
+        await asyncio.sleep(_DELAY)
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
+            await _finish(one, partial(stop, one), sequel)
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("node", NODES)
+@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, node: str) -> None:
+    """Every start of this node takes longer than the servers wait before they delete unknown streams."""
+    slow = tmp_path / "slow"
+    slow.write_text(
+        f'#!/bin/sh\ncase "$*" in *" start "*/{node}" "*) touch "$0.used"; sleep {_DELAY};; esac\nexec "$@"\n'
+    )
+    slow.chmod(0o700)
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
+            async with clients.busy(one):
+                done = await _join(one, service=str(slow))
+            await _assert_cluster(one, done)
+
+    server = server_of(version)
+    asyncio.run(scenario())
+    assert slow.with_suffix(".used").exists()
+
+
+@pytest.mark.thorough
+def test_growing_to_five_nodes_loses_nothing(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3) as one:
+            async with clients.busy(one):
+                await commands.run(commands.fix(one))
+                done = await _join(one, nodes=(*NODES, "node4", "node5"))
+            assert await audit.after_change(one) == []
+            assert _is_joined(done)
+            assert len(one.lab.urls()) == 5
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "encrypted"])
+def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, *, encrypted: bool) -> None:
+    """The dead node has no single copy: join puts them all on the first node."""
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, encrypted=encrypted) as one:
+            async with clients.busy(one):
+                assert _is_joined(await _join(one))
+                before = await audit.replica_counts(one)
+                lab = one.lab
+                await lab.stop_node("node3", kill=True)
+                lab.state.nodes = [each for each in lab.state.nodes if each.address.name != "node3"]
+                lab.save()
+                shutil.rmtree(one.root / "node3")
+                await sample_data.wait_settled(lab, ["node1", "node2"])
+                done = await _join(one, "--replace", "node3", nodes=("node1", "node2", "node4"))
+            assert _is_joined(done)
+            assert await audit.after_change(one) == []
+            assert await audit.replica_counts(one) == before
+
+    asyncio.run(scenario())

@@ -1,0 +1,27 @@
+"""The servers that a change is tested on, and what is expected of the replicas afterwards."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.integration.servers import MIDDLE, NEWEST, OLDEST
+from tests.untidy import audit, data
+from tests.untidy.site import Site
+
+_OTHERS = [
+    pytest.param(MIDDLE, False, id=MIDDLE, marks=pytest.mark.thorough),
+    pytest.param(OLDEST, False, id=OLDEST, marks=pytest.mark.thorough),
+    pytest.param(NEWEST, True, id="encrypted", marks=pytest.mark.thorough),
+]
+every_server = pytest.mark.parametrize(("version", "encrypted"), [pytest.param(NEWEST, False, id=NEWEST), *_OTHERS])
+
+
+async def single_replicas(site: Site) -> set[data.Name]:
+    """Return the streams of the data set that are on one server only."""
+    counts = await audit.replica_counts(site)
+    return {name for each in site.streams if counts.get(name := (each.account, each.name)) == 1}
+
+
+def unnamed(names: set[data.Name], output: str) -> list[str]:
+    """Return the streams that a command did not mention."""
+    return sorted(stream for _, stream in names if stream not in output)
