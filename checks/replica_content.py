@@ -53,7 +53,7 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     file, after some nodes were restored from a backup, or when a node comes back that had run alone.
 
     How it is seen: sequences, number of messages, gaps (num_deleted) and time of the last message on each server (JSZ).
-    Two healthy servers differ while nothing is written, by --samples 2 or because the last message is a minute old. Or
+    Two healthy servers differ while nothing is written, by --samples 2 or because the last message is 20 s old. Or
     a copy has removed more messages than another one that is at least as far, which also shows while clients write.
     Or a copy is longer than the leader's and its last message is older. The finding names the copy that lacks messages,
     also if it is the leader's. If each copy has messages of its own, it names the minority.
@@ -85,7 +85,8 @@ def _finding(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) ->
     leads = any(vote.leader == node.name for vote in votes)
     contested = dict.fromkeys(vote.stream.name for vote in votes if vote.is_contested)
     if contested:
-        others = "the leader" if all(vote.is_leader_kept for vote in votes) else "most other nodes"
+        most = "most other nodes" if all(len(vote.kept) > len(vote.odd) for vote in votes) else listing(kept)
+        others = "the leader" if all(vote.is_leader_kept for vote in votes) else most
         title = f"{streams} {verb(len(votes), 'has', 'have')} different messages on {node.name} than on {others}"
     else:
         title = f"{streams} {verb(len(votes), 'lacks', 'lack')} messages on {node.name}"

@@ -22,8 +22,11 @@ from symphony_doctor.model.command import Discard
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Position, Stream, StreamConfig, StreamState
 
-_QUIET: Final = 60.0
+_QUIET: Final = 20.0
 """Seconds without a message after which all copies of a stream are the same."""
+
+_UNKNOWN_CLOCK: Final = 40.0
+"""Seconds by which the clock of a server can be behind, if it was not read."""
 
 _CLOCKS: Final = 1.0
 """Seconds by which the times of messages can be off: leaders write their own."""
@@ -246,7 +249,7 @@ class Copies:
                 *(each.last_at for each in copies.values()),
                 *((state.created_at, state.led_since) if state else ()),
             )
-            is_quiet = 0 < max(times, default=0.0) < self._cluster.observed_at - _QUIET
+            is_quiet = 0 < max(times, default=0.0) < self._quiet_since
             return _Comparison(stream.config, copies, {}, is_quiet=is_quiet)
         before = {name: copy_of(name, state) for name, state in self._earlier.reported(stream)}
         seconds = self._cluster.observed_at - self._cluster.earlier.get().observed_at
@@ -292,6 +295,13 @@ class Copies:
             for each in node.store.value.positions if isinstance(node.store, Seen) else ():
                 found.setdefault((each.account, each.stream), {})[node.name] = each
         return found
+
+    @cached_property
+    def _quiet_since(self) -> float:
+        """The time before which a message has reached every replica, by the slowest clock of a server."""
+        servers = (node.server for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
+        offsets = (each.value.clock_offset if isinstance(each, Seen) else -_UNKNOWN_CLOCK for each in servers)
+        return self._cluster.observed_at + min((0.0, *offsets)) - _QUIET
 
     @cached_property
     def _earlier(self) -> Copies | None:
@@ -359,13 +369,18 @@ class _Comparison:
         return begins_earlier or max(other.removed - one.removed, other.gaps - one.gaps) > replaced
 
     def may_have_own(self, one: Copy, other: Copy) -> bool:
-        """Tell the same, and count it as a risk if ``one`` may have messages where ``other`` has its gaps.
+        """Tell the same, and count it as a risk where no second copy confirms ``other``.
 
-        The servers report how many gaps a copy has, not where. They are deletions if a second copy has as many.
+        The servers report how many gaps a copy has, not where: ``one`` may have messages there. And a copy that alone
+        has later messages may have got them without the cluster, under sequences that ``one`` has used too.
         """
         if self.has_own(one, other):
             return True
-        if one.is_empty or not other.gaps or not self.differs(one, other) or one.removed <= other.removed:
+        if one.is_empty or not self.differs(one, other):
+            return False
+        has_gaps = other.gaps > 0 and one.removed > other.removed
+        went_on = other.last > one.last and one.is_current and other.is_current and self._is_at_rest(one, other)
+        if not has_gaps and not went_on:
             return False
         return not any(
             each is not other and each.is_current and not self.differs(each, other) for each in self.copies.values()

@@ -109,6 +109,21 @@ def test_a_person_decides_where_each_copy_can_have_messages_of_its_own(copies: t
         assert f"{copies[0][0]} messages up to 220" in remedy.title
 
 
+def test_js016_fault_one_copy_went_on_while_its_node_ran_alone() -> None:
+    """Half a minute of rest is enough. The others may have used the same sequences, so a person decides."""
+    cluster = with_numbers({FIRST: ((8, 1, 8), (5, 1, 5), (5, 1, 5))}, ago=30)
+    assert all(each.decision for each in found("JS016", cluster))
+    assert {each.risk for each in shown(cluster).values()} == {Risk.DESTRUCTIVE}
+
+
+def test_js016_near_miss_the_clocks_of_the_servers_are_behind() -> None:
+    """A message of this moment looks half a minute old."""
+    cluster = with_numbers({FIRST: ((8, 1, 8), (5, 1, 5), (5, 1, 5))}, ago=30)
+    for node in cluster.nodes:
+        cluster = changed(cluster, node.name, server=Seen(replace(node.server.get(), clock_offset=-30.0), "VARZ"))
+    assert silent("JS016", cluster)
+
+
 def test_js016_fault_a_gap_shows_while_clients_write() -> None:
     """The damaged copy had removed more in the first sample than the others have in the second."""
     cluster = written((SHORT, WHOLE, WHOLE), ((199, 1, 232), (230, 1, 230), (231, 1, 231)))
