@@ -7,7 +7,10 @@ import contextlib
 from itertools import count
 from typing import TYPE_CHECKING, Self
 
+import nats.errors
+
 from symphony_doctor.lab import certificates, control, layout, preparation, processes, sample_data, startup
+from symphony_doctor.lab.attempts import tell_attempt
 from symphony_doctor.lab.errors import LabError, PortClashError
 from symphony_doctor.lab.identity import create_user_account, credentials, user_name
 from symphony_doctor.lab.node import LabNode
@@ -22,7 +25,7 @@ from symphony_doctor.lab.state import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
     from contextlib import AbstractAsyncContextManager
     from pathlib import Path
 
@@ -56,11 +59,13 @@ class Lab:
         mirror_replicas: int = 1,
         tls: bool = False,
         addresses: Sequence[NodeAddress] = (),
+        finish: Callable[[Lab], Awaitable[object]] | None = None,
     ) -> Lab:
         """Write the directories, start the servers, fill them and wait until all is healthy.
 
         Unless `detached`, everything ends with the thread that calls this. The nodes are at free ports on
-        loopback, unless `addresses` say where.
+        loopback, unless `addresses` say where. `finish` is the last step of the making, such as a fault. Where a step
+        fails, the lab is made again from the start.
         """
         nodes = len(addresses) or nodes
         if nodes not in SIZES:
@@ -71,11 +76,14 @@ class Lab:
             lab = cls(root, *preparation.write(root, nodes, addresses, str(binary), detached=detached, tls=tls))
             try:
                 await lab._bring_up(user_accounts, mirror_replicas)
-            except LabError as error:
+                if finish is not None:
+                    await finish(lab)
+            except (LabError, nats.errors.Error) as error:
                 await lab.stop()
                 # a port can be taken in between, and on a busy machine it may not become healthy in time
                 if attempt + 1 >= (5 if isinstance(error, PortClashError) else 3):
                     raise
+                tell_attempt(attempt + 1, error)
                 preparation.empty(root)
             except BaseException:
                 await lab.stop()

@@ -6,7 +6,7 @@ import asyncio
 import math
 from typing import TYPE_CHECKING, Any
 
-from symphony_doctor.lab import buckets, control, mirrors, startup
+from symphony_doctor.lab import buckets, control, layout, mirrors, startup
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,6 +30,8 @@ async def fill(lab: Lab, users: Sequence[str], mirror_replicas: int) -> None:
         for name in users:
             lab.add_account(name)
         await asyncio.gather(*(control.push_account(system, account.jwt, expect=count) for account in lab.keys.users))
+        for name in ("symphony", *users):
+            await asyncio.gather(*(_load_account(lab, name, node.name) for node in lab.nodes))
         async with lab.client("symphony") as symphony:
             names = [buckets.system_stream(bucket) for bucket in buckets.SYSTEM_BUCKETS]
             await buckets.create_buckets(symphony, names, lab.replicas)
@@ -37,6 +39,34 @@ async def fill(lab: Lab, users: Sequence[str], mirror_replicas: int) -> None:
     await wait_current(lab, within=_STREAMS_WITHIN, stuck=_REPLICA_WITHIN)
     # on a busy machine a mirror can miss its first call, and would wait long for its second
     await mirrors.reconnect(lab, grace=_MIRRORS_WITHIN)
+    await _require_files(lab)
+
+
+async def _load_account(lab: Lab, account: str, node: str) -> None:
+    """Log in, so that a server has the account before its first streams.
+
+    A server that loads an account while it creates these can delete their files (nats-server 2.15.1).
+    """
+    async with lab.client(account, node) as client:
+        await client.flush()
+
+
+async def _require_files(lab: Lab) -> None:
+    """Wait until each server has written the files of its streams: its health does not tell."""
+
+    async def complaint() -> str | None:
+        for server, accounts in seen.items():
+            store = lab.root / server / layout.STORAGE / "jetstream"
+            for account, details in accounts.items():
+                for name, detail in details.items():
+                    meta = store / account / "streams" / name / "meta.inf"
+                    if detail["config"]["storage"] == "file" and store.is_dir() and not meta.exists():
+                        return f"{account} > {name}: no files on {server}"
+        return None
+
+    async with lab.system_client() as system:
+        seen = await control.streams(system, expect=len(lab.state.nodes))
+    await control.until(complaint, within=_REPLICA_WITHIN)
 
 
 async def fill_user(lab: Lab, name: str, mirror_replicas: int) -> None:

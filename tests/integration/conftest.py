@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.lab.faults.common import MadeFault
 
 from .program import PROGRAM, call
 
@@ -67,14 +68,29 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Lab]]:
     labs: list[Lab] = []
     numbers = count()
 
-    def begin(nodes: int = 3, server: Path | None = None, *, tls: bool = False) -> Lab:
-        lab = asyncio.run(Lab.create(tmp_path / f"lab{next(numbers)}", nodes=nodes, server=server, tls=tls))
+    def begin(nodes: int = 3, server: Path | None = None, **options: Any) -> Lab:  # noqa: ANN401
+        lab = asyncio.run(Lab.create(tmp_path / f"lab{next(numbers)}", nodes=nodes, server=server, **options))
         labs.append(lab)
         return lab
 
     yield begin
     for lab in labs:
         asyncio.run(lab.stop())
+
+
+@pytest.fixture
+def start_broken(start: Callable[..., Lab]) -> Callable[..., tuple[Lab, MadeFault]]:
+    """Return a function that starts a lab with a fault. If the servers thwart the fault, it gets a new lab."""
+
+    def begin(fault: str, nodes: int = 3, *, tls: bool = False, **options: str) -> tuple[Lab, MadeFault]:
+        made: list[MadeFault] = []
+
+        async def break_(lab: Lab) -> None:
+            made.append(await lab.break_(fault, **options))
+
+        return start(nodes, tls=tls, finish=break_), made[-1]
+
+    return begin
 
 
 @pytest.fixture(scope="session")

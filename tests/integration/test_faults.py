@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -136,10 +135,9 @@ def roots(report: dict[str, Any]) -> list[tuple[str, str, tuple[str, ...], str]]
 
 
 @pytest.mark.parametrize("fault", EXPECTED)
-def test_fault(fault: str, start: Callable[..., Lab], tmp_path: Path) -> None:
+def test_fault(fault: str, start_broken: Callable[..., tuple[Lab, MadeFault]], tmp_path: Path) -> None:
     expected = EXPECTED[fault]
-    lab = start(nodes=expected.size, tls=expected.tls)
-    broken = asyncio.run(lab.break_(fault))
+    lab, broken = start_broken(fault, expected.size, tls=expected.tls)
     for mode in MODES:
         by_nats = expected.nodes_by_nats if mode == "nats" else None
         nodes = tuple(sorted(by_nats(lab) if by_nats is not None else expected.nodes(broken)))

@@ -11,6 +11,7 @@ import pytest
 
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.lab.faults.common import MadeFault
 
 from .conftest import Doctor
 
@@ -32,10 +33,9 @@ async def copies(lab: Lab, account: str, stream: str) -> set[tuple[int, int]]:
     return {(state["messages"], state["last_seq"]) for state in states} if len(states) == 3 else set()
 
 
-def test_js003_refill_makes_the_copies_the_same(start: Callable[..., Lab]) -> None:
+def test_js003_refill_makes_the_copies_the_same(start_broken: Callable[..., tuple[Lab, MadeFault]]) -> None:
     """JS016 is the cause, JS003 names the replica. To scale to 1 replica and back heals it without a restart."""
-    lab = start(nodes=3)
-    broken = asyncio.run(lab.break_("replica-diverged", meta="kept"))
+    lab, broken = start_broken("replica-diverged", meta="kept")
     assert broken.stream is not None
     assert broken.account is not None
     deadline = time.monotonic() + 40

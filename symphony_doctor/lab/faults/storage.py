@@ -9,6 +9,7 @@ import time
 from typing import TYPE_CHECKING
 
 from symphony_doctor.lab import buckets, control, layout
+from symphony_doctor.lab.attempts import tell_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
@@ -149,25 +150,31 @@ async def replica_diverged(lab: Lab, node: str | None = None, *, meta: str = "re
     """
     name, owner = common.victim(lab, node, least=3), common.user(lab, None)
     bucket = f"KV_{buckets.EXTENSION_BUCKETS[0]}"
-    for _ in range(_TRIES):
-        await _restore_others(lab, name, owner, bucket, meta)
-        if await _differs(lab, name, owner.key, bucket):
-            return MadeFault(
-                "replica-diverged",
-                f"{bucket} has messages on {name} that the other nodes never had",
-                nodes=(name,),
-                account=owner.key,
-                stream=bucket,
-            )
+    await common.stop_all(lab, common.names(lab))
+    for each in common.names(lab):
+        shutil.copytree(lab.node(each).directory / layout.STORAGE, _backup(lab, each))
+    try:
+        # The difference lasts only if the restored nodes elect their leader in the term of the messages that they lack.
+        # Otherwise the servers repair the stream, but not the meta group: so all nodes start from the backup again.
+        for attempt in range(1, _TRIES + 1):
+            await _restore_others(lab, name, owner, bucket, meta)
+            if await _differs(lab, name, owner.key, bucket):
+                text = f"{bucket} has messages on {name} that the other nodes never had"
+                return MadeFault("replica-diverged", text, nodes=(name,), account=owner.key, stream=bucket)
+            if attempt < _TRIES:
+                tell_attempt(attempt, f"the servers have synchronised {bucket}")
+                await common.stop_all(lab, common.names(lab))
+                for each in common.names(lab):
+                    _restore(lab, each)
+    finally:
+        for each in common.names(lab):
+            shutil.rmtree(_backup(lab, each))
     raise LabError(f"the servers have synchronised {bucket} each time")
 
 
 async def _restore_others(lab: Lab, name: str, owner: AccountKeys, bucket: str, meta: str) -> None:
-    """Write to a bucket, and take that back on all nodes except one."""
+    """Start a stopped lab, write to a bucket, and take that back on all nodes except one."""
     others = common.others(lab, name)
-    await common.stop_all(lab, common.names(lab))
-    for other in others:
-        shutil.copytree(lab.node(other).directory / layout.STORAGE, _backup(lab, other))
     await common.start_all(lab, common.names(lab))
     await lab.wait_healthy()
     async with lab.client(owner.name) as client:
@@ -175,17 +182,23 @@ async def _restore_others(lab: Lab, name: str, owner: AccountKeys, bucket: str, 
     await lab.wait_healthy()
     await common.stop_all(lab, common.names(lab))
     for other in others:
-        if meta == "kept":
-            state = next(_store(lab, other).glob("*/_js_/_meta_"))
-            restored = _backup(lab, other) / state.relative_to(lab.node(other).directory / layout.STORAGE)
-            shutil.rmtree(restored)
-            state.rename(restored)
-        shutil.rmtree(lab.node(other).directory / layout.STORAGE)
-        _backup(lab, other).rename(lab.node(other).directory / layout.STORAGE)
+        _restore(lab, other, keeps_meta=meta == "kept")
     await common.start_all(lab, others)
     async with lab.client(owner.name, others[0]) as client:
         await buckets.put(client, f"$KV.{bucket.removeprefix('KV_')}.after", b"restored", within=30.0)
     await lab.start_node(name)
+
+
+def _restore(lab: Lab, name: str, *, keeps_meta: bool = False) -> None:
+    """Replace the storage of a stopped node with a copy of its backup."""
+    storage = lab.node(name).directory / layout.STORAGE
+    restored = shutil.copytree(_backup(lab, name), lab.root / f"restored-{name}")
+    if keeps_meta:
+        state = next(_store(lab, name).glob("*/_js_/_meta_"))
+        shutil.rmtree(restored / state.relative_to(storage))
+        state.rename(restored / state.relative_to(storage))
+    shutil.rmtree(storage)
+    restored.rename(storage)
 
 
 async def store_shared(lab: Lab, node: str | None = None) -> MadeFault:

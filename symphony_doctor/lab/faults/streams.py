@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from symphony_doctor.lab import buckets, control, layout, leadership, mirrors, sample_data
+from symphony_doctor.lab.attempts import tell_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
@@ -83,7 +84,7 @@ async def _until_old(lab: Lab, key: str, bucket: str) -> None:
 async def absent_replica(lab: Lab, node: str | None = None) -> MadeFault:
     """Create a stream whose replica on one node never starts, because its account is unknown there."""
     name = common.victim(lab, node, least=3)
-    for _ in range(_TRIES):
+    for attempt in range(1, _TRIES + 1):
         owner = await _create_unseen_by(lab, name)
         await _make_known(lab, owner)
         await sample_data.wait_settled(lab, common.names(lab))
@@ -92,6 +93,7 @@ async def absent_replica(lab: Lab, node: str | None = None) -> MadeFault:
         if _NEW_BUCKET not in seen[name].get(owner.key, {}):
             break
         # A busy server can ask again once the account is known: then nothing is missing
+        tell_attempt(attempt, f"{name} has started its replica of {_NEW_BUCKET}")
         async with lab.client(owner.name) as client:
             await buckets.request(client, f"STREAM.DELETE.{_NEW_BUCKET}")
     else:
