@@ -95,6 +95,8 @@ while True:
     os.pwrite(file.fileno(), bytes(200_000), 0)
     os.fsync(file)
 """
+SMALL_WRITES = WRITES.replace("200_000", "512")
+"""One request to the disk each. Where memory is fragmented, a large write takes many, and so seconds on a slow disk."""
 THROTTLES = Path("/sys/fs/cgroup/blkio")
 DISK_TOOLS = [shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") for name in ("losetup", "mkfs.ext4", "mount")]
 
@@ -184,7 +186,7 @@ def test_sv007_fault_on_a_disk_that_delays_each_write(slow_disk: SlowDisk, origi
         return doctor("run", *nodes, "--offline", "--format", "json")
 
     try:
-        with server(node, WRITES) as pid:
+        with server(node, SMALL_WRITES) as pid:
             for each in (slow_disk.group, group):
                 (each / "cgroup.procs").write_text(str(pid))
             assert look_there().check("SV007")["status"] == "passed"
