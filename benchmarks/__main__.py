@@ -9,6 +9,7 @@ shows in two minutes that the benchmarks themselves work: its figures say nothin
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 
 from benchmarks import (
@@ -18,12 +19,14 @@ from benchmarks import (
     first_run,
     joining,
     large,
+    limits,
     live,
     publishing,
     scaling,
     transports,
     watching,
 )
+from symphony_doctor.lab.attempts import ATTEMPTS
 
 LARGEST = (10_000, 10)
 """Accounts, and streams of an account, of the largest node directories."""
@@ -31,6 +34,7 @@ LARGEST = (10_000, 10)
 
 def whole() -> None:
     """Run each at the size that its goals are for."""
+    limits.main()
     diagnosis.main(diagnosis.ROUNDS)
     files.main(files.ROUNDS, files.ACCOUNTS, files.STREAMS)
     files.main(files.ROUNDS, *LARGEST)
@@ -48,6 +52,7 @@ def whole() -> None:
 
 def small() -> None:
     """Run each once on next to nothing, except those that start containers."""
+    limits.main()
     diagnosis.main(1)
     files.main(1, 32, 2)
     bundle.main(1, 10, 20)
@@ -62,4 +67,6 @@ def small() -> None:
 if __name__ == "__main__":
     if sys.argv[1:] not in ([], ["--small"]):
         raise SystemExit("usage: python -m benchmarks [--small]")
+    ATTEMPTS.setLevel(logging.INFO)
+    ATTEMPTS.addHandler(logging.StreamHandler())
     small() if sys.argv[1:] else whole()

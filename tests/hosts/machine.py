@@ -68,7 +68,6 @@ class Machine:
 
     def sh(self, script: str, *, check: bool = True) -> Done:
         """Run a shell script. Nothing that it prints may be a seed or a traceback."""
-        began = time.monotonic()
         done = subprocess.run(
             self.command("sh", "-ec", script),
             stdin=subprocess.DEVNULL,
@@ -79,7 +78,7 @@ class Machine:
         )
         assert_clean(done.stdout + done.stderr)
         assert not (check and done.returncode), (self.name, script, done.returncode, done.stdout, done.stderr)
-        return Done(done.returncode, done.stdout, done.stderr, time.monotonic() - began)
+        return Done(done.returncode, done.stdout, done.stderr)
 
     def doctor(self, arguments: str = "run") -> Done:
         """Run the doctor, whatever its exit status."""

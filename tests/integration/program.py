@@ -27,6 +27,8 @@ from typing import Any
 
 from symphony_doctor.cli import main
 
+from . import waits
+
 # with `python -m` the source tree would stand before it on the path
 PROGRAM = Path(os.environ.get("SYMPHONY_DOCTOR_PROGRAM") or Path(sys.executable).with_name("symphony-doctor"))
 """The single executable file is tested by that variable."""
@@ -52,7 +54,8 @@ class Done:
     status: int
     out: str
     err: str
-    seconds: float
+    waited: float | None = None
+    """Seconds of the timeouts and pauses that it waited through, where they were counted; see ``waits.py``."""
 
     @property
     def report(self) -> dict[str, Any]:
@@ -100,21 +103,25 @@ def doctor(
     powerless: bool = False,
     within: float = 60.0,
     is_new: bool = False,
+    counts_waits: bool = False,
 ) -> Done:
     """Run it to its end with bounded memory; no run may show a traceback or a seed, whatever it was given.
 
     ``powerless`` takes from root what an ordinary user has not: reading what permissions forbid. Most runs are forks of
-    a process that has loaded the program; ``is_new`` starts one as users do.
+    a process that has loaded the program; ``is_new`` starts one as users do. ``within`` only ends a run that hangs:
+    what a run may wait for is asserted of ``Done.waited``, which needs ``counts_waits``.
     """
     own = {"NO_COLOR": "1", **(environment or {})}
     command, place = [str(each) for each in arguments], directory or Path.cwd()
     has_new_python = any(name[:6] == "PYTHON" and os.environ.get(name) != value for name, value in own.items())
     is_own = is_new or powerless or has_new_python or "SYMPHONY_DOCTOR_PROGRAM" in os.environ
-    with _in_turn(command):
-        began = time.monotonic()
+    program = [sys.executable, "-P", waits.__file__] if counts_waits else [str(PROGRAM)]
+    with _in_turn(command), tempfile.NamedTemporaryFile() if counts_waits else contextlib.nullcontext() as sums:
+        if sums is not None:
+            own[waits.VARIABLE] = sums.name
         if is_own:
             done = subprocess.run(
-                [PROGRAM, *command],
+                [*program, *command],
                 capture_output=True,
                 timeout=within,
                 check=False,
@@ -125,9 +132,9 @@ def doctor(
             status, out, err = done.returncode, done.stdout.decode(), done.stderr.decode()
         else:
             status, out, err = _forked(command, {**os.environ, **own}, place, within)
-        seconds = time.monotonic() - began
+        waited = None if sums is None else max(map(float, sums.read().split()), default=0.0)
     assert_clean(out + err)
-    return Done(status, out, err, seconds)
+    return Done(status, out, err, waited)
 
 
 def _forked(arguments: list[str], environment: dict[str, str], directory: Path, within: float) -> tuple[int, str, str]:

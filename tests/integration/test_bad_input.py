@@ -34,9 +34,9 @@ def diagnose(tree: Path, *more: str, powerless: bool = False) -> Done:
     """Run on the three directories, and show that the third is judged and that nothing is written."""
     before = listing(tree)
     nodes = [argument for name in ("node1", "node2", "node3") for argument in ("--node", str(tree / name))]
-    done = doctor("run", *nodes, "--offline", "--format", "json", *more, powerless=powerless)
+    done = doctor("run", *nodes, "--offline", "--format", "json", *more, powerless=powerless, counts_waits=True)
     assert listing(tree) == before
-    assert done.seconds < 20
+    assert done.waited < 20
     assert done.report["summary"]["crashed"] == 0
     assert any("node3" in finding["nodes"] for finding in done.findings("CF008")), "node3 is no longer judged"
     return done

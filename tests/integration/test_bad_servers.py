@@ -17,8 +17,6 @@ from .program import Done, doctor
 pytestmark = pytest.mark.cluster
 
 TIMEOUT = 3.0
-SLACK = 12.0
-"""Seconds that a busy machine may take beside the waiting."""
 HTTP = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\r\nno"
 
 NO_GREETING: dict[str, tuple[Behave, str]] = {
@@ -73,8 +71,8 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
 
 def run(lab: Lab, *more: str | Path) -> Done:
     nodes = [argument for node in lab.nodes for argument in ("--node", str(node.directory))]
-    done = doctor("run", *nodes, "--format", "json", "--timeout", f"{TIMEOUT}", *more)
-    assert done.seconds < 3 * TIMEOUT + SLACK
+    done = doctor("run", *nodes, "--format", "json", "--timeout", f"{TIMEOUT}", *more, counts_waits=True)
+    assert done.waited < 3 * TIMEOUT
     assert done.report["summary"]["crashed"] == 0
     return done
 
@@ -117,9 +115,9 @@ def test_three_that_hang_cost_one_deadline(tmp_path: Path) -> None:
     """All addresses are asked at once, each under its own deadline: three that hang take no longer than one."""
     with listening(say(b"")) as one, listening(say(b"")) as two, listening(say(b"")) as three:
         servers = ",".join(f"127.0.0.1:{port}" for port in (one, two, three))
-        done = doctor("run", "--server", servers, "--format", "json", "--timeout", "8s")
+        done = doctor("run", "--server", servers, "--format", "json", "--timeout", "8s", counts_waits=True)
     assert done.status == 3
-    assert done.seconds < 8 + SLACK
+    assert done.waited < 1.5 * 8
     assert all(f"127.0.0.1:{port} accepts connections" in done.out for port in (one, two, three))
 
 
@@ -139,22 +137,24 @@ def test_three_that_hang_cost_one_deadline(tmp_path: Path) -> None:
 )
 def test_a_wrong_address(server: str, words: str, lab: Lab) -> None:
     """An address that leads nowhere is named, and says in which way; nothing is taken for healthy."""
-    done = doctor("run", "--server", server, "--timeout", f"{TIMEOUT}")
+    done = doctor("run", "--server", server, "--timeout", f"{TIMEOUT}", counts_waits=True)
     assert done.status in {2, 3}
     assert words in " ".join((done.out + done.err).split())
     assert server[:20] in done.out + done.err
-    assert done.seconds < TIMEOUT + SLACK
+    assert done.waited < 2 * TIMEOUT
 
 
 def test_a_name_server_that_hangs(tmp_path: Path) -> None:
     """A name that is never resolved costs the deadline, and does not keep the doctor from ending."""
     (tmp_path / "sitecustomize.py").write_text(
-        "import socket, time\ndef hang(host, *rest, **more):\n    time.sleep(60)\nsocket.getaddrinfo = hang\n"
+        "import socket, time\ndef hang(host, *rest, **more):\n    time.sleep(3600)\nsocket.getaddrinfo = hang\n"
     )
     servers = "node1.example.com:4222,node2.example.com:4222,node3.example.com:4222"
-    done = doctor("run", "--server", servers, "--timeout", "2s", environment={"PYTHONPATH": str(tmp_path)})
+    done = doctor(
+        "run", "--server", servers, "--timeout", "2s", environment={"PYTHONPATH": str(tmp_path)}, counts_waits=True
+    )
     assert done.status == 3
-    assert done.seconds < 2 + SLACK
+    assert done.waited < 3 * 2
     assert "node1.example.com:4222" in done.out
 
 
@@ -180,6 +180,8 @@ def test_one_of_four_addresses_is_silent(lab: Lab) -> None:
     """An address that was asked for and is silent is told though every member of the cluster answers."""
     with listening(say(b"")) as port:
         servers = ",".join([*lab.urls("node1", "node3"), f"127.0.0.1:{port}"])
-        done = doctor("run", "--server", servers, "--creds", lab.system_credentials, "--timeout", f"{TIMEOUT}")
+        done = doctor(
+            "run", "--server", servers, "--creds", lab.system_credentials, "--timeout", f"{TIMEOUT}", counts_waits=True
+        )
     assert done.status != 0
     assert f"127.0.0.1:{port}" in done.out

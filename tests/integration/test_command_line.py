@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import os
 import re
+import select
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -113,10 +115,10 @@ def test_status_2_command_line(arguments: list[str], words: str, origin: Path, t
 
 def test_status_2_is_found_before_anything_is_looked_at(tmp_path: Path) -> None:
     """A wrong command line does not wait for a server."""
-    with listening(say(b"")) as port:
-        done = doctor("run", "--server", f"127.0.0.1:{port}", "--select", "ZZ", "--timeout", "20s")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        done = doctor("run", "--server", f"127.0.0.1:{server.getsockname()[1]}", "--select", "ZZ", "--timeout", "20s")
+        assert select.select([server], [], [], 0)[0] == [], "it has connected"
     assert done.status == 2
-    assert done.seconds < 15
 
 
 def test_status_3_evidence_missing() -> None:
@@ -189,17 +191,14 @@ def test_status_130_interrupted(more: list[str]) -> None:
         )
         with child:
             wait_for_connection(child.pid, port)
-            began = time.monotonic()
             child.send_signal(signal.SIGINT)
             out, err = child.communicate(timeout=20)
-            seconds = time.monotonic() - began
         assert (child.returncode, err.strip()) == (
             130,
             "symphony-doctor: interrupted; the report is incomplete",
         )
         assert "The run was interrupted and is incomplete" in " ".join(out.split())
         assert "interrupted before it was read" in out
-        assert seconds < 1.0 + 2.0  # a second, and what a busy machine takes
         assert not session_members(child.pid)
 
 

@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import subprocess
-import time
 from collections.abc import Callable
 
 import pytest
@@ -19,7 +18,6 @@ from .program import PROGRAM, doctor
 pytestmark = pytest.mark.cluster
 
 RUNS = 10
-WAIT = 60
 SIZES = (1, 3, pytest.param(5, marks=pytest.mark.thorough))
 
 
@@ -46,20 +44,21 @@ def test_wait_from_the_very_start(nodes: int, start: Callable[..., Lab]) -> None
     lab = start(nodes=nodes)
     asyncio.run(lab.stop())
     arguments = Doctor(lab).arguments("both")
-    began = time.monotonic()
     waiting = subprocess.Popen(
-        [PROGRAM, "run", *arguments, "--wait", f"{WAIT}s", "--format", "json"],
+        [PROGRAM, "run", *arguments, "--wait", "3600s", "--format", "json"],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         env={**os.environ, "NO_COLOR": "1"},
     )
     with waiting:
-        asyncio.run(lab.start())
-        out, err = waiting.communicate(timeout=WAIT + 30)
+        try:
+            asyncio.run(lab.start())
+            out, err = waiting.communicate(timeout=90)
+        finally:
+            waiting.kill()
     report = json.loads(out)
     above = [(found["code"], found["title"]) for found in report["findings"] if found["severity"] != "info"]
     assert (waiting.returncode, above) == (0, []), err
-    assert time.monotonic() - began < WAIT, "it went on though the cluster was healthy"
 
 
 def test_wait_that_is_over(start: Callable[..., Lab]) -> None:
@@ -67,7 +66,7 @@ def test_wait_that_is_over(start: Callable[..., Lab]) -> None:
     lab = start(nodes=3)
     asyncio.run(lab.break_("missing-route"))
     asyncio.run(lab.stop_node("node1"))
-    done = doctor("run", *Doctor(lab).arguments("both"), "--wait", "4s", "--format", "json")
+    done = doctor("run", *Doctor(lab).arguments("both"), "--wait", "4s", "--format", "json", counts_waits=True)
     assert done.status == 1
     assert "QU002" in done.codes
-    assert 4 <= done.seconds < 30
+    assert done.waited < 30

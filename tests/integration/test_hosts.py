@@ -47,7 +47,7 @@ def test_healthy_near_and_far(mode: str, site: Site) -> None:
     assert (far.status, above_info(far)) == (0, [])
     outcomes = [[(check["code"], check["status"]) for check in done.report["checks"]] for done in (near, far)]
     assert outcomes[0] == outcomes[1]
-    assert far.seconds > 4 * FAR, "the distance was not real"
+    assert site.run(mode, "--timeout", f"{FAR / 2}s").status != 0, "the distance was not real"
 
 
 @pytest.mark.parametrize("mode", ["both", "nats"])

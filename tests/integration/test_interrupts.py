@@ -1,4 +1,4 @@
-"""Ctrl-C at any moment: the doctor ends within a second, restores the terminal and leaves no child process."""
+"""Ctrl-C at any moment: the doctor waits for nothing more, restores the terminal and leaves no child process."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -21,10 +20,9 @@ from .terminal import Terminal, on_terminal
 
 pytestmark = pytest.mark.cluster
 
-WITHIN = 1.0
-SLACK = 3.0
-"""Seconds that a busy machine may take to let a process end that has nothing left to do."""
 PATIENCE = 60.0
+HUNG = 25.0
+"""Seconds after which an interrupted doctor hangs: less than anything that it waits for in these tests."""
 
 
 def terminal(
@@ -35,18 +33,15 @@ def terminal(
 
 
 def interrupt(shown: Terminal) -> None:
-    """Press Ctrl-C; it ends in time, in one line, and nothing of it is left."""
+    """Press Ctrl-C; it ends in one line, and nothing of it is left."""
     session, before = shown.process, shown.settings
     shown.press(b"\x03")
-    began = time.monotonic()
-    status = shown.end(PATIENCE)
-    seconds = time.monotonic() - began
+    status = shown.end(HUNG)
     assert status == 130, shown.text
     assert "symphony-doctor: interrupted" in shown.text, shown.text
     assert_clean(shown.text)
     assert "Exception ignored" not in shown.text
     assert "never retrieved" not in shown.text
-    assert seconds < WITHIN + SLACK
     assert shown.settings == before, "the terminal is not as it was"
     assert shown.text.count("\x1b[?25l") == shown.text.count("\x1b[?25h"), "the cursor stays hidden"
     assert shown.text.count("\x1b[?1049h") == shown.text.count("\x1b[?1049l"), "the other screen stays"

@@ -42,9 +42,12 @@ def tree(origin: Path, tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(remote: Host, *arguments: str | Path, powerless: bool = False) -> Done:
+def run(remote: Host, *arguments: str | Path, powerless: bool = False, counts_waits: bool = False) -> Done:
     return doctor(
-        "run", "--offline", "--format", "json", *arguments, environment=remote.environment, powerless=powerless
+        *("run", "--offline", "--format", "json", *arguments),
+        environment=remote.environment,
+        powerless=powerless,
+        counts_waits=counts_waits,
     )
 
 
@@ -166,12 +169,12 @@ def test_without_an_ssh_program_it_says_so(remote: Host, tree: Path) -> None:
 def test_hosts_that_hang_cost_one_deadline_together(remote: Host, tree: Path) -> None:
     with relay(remote.port) as hanging:
         urls = [part for name in NODES[1:] for part in ("--node", remote.url(tree / name, hanging))]
-        done = run(remote, *nodes(tree, "node1"), *urls, "--timeout", "2s")
+        done = run(remote, *nodes(tree, "node1"), *urls, "--timeout", "2s", counts_waits=True)
 
     assert done.status == 3
     for name in NODES[1:]:
         assert "timed out" in reason(done, name)
-    assert done.seconds < 2 * 2 + 4
+    assert done.waited < 2 * 2
     assert children_named(str(tree)) == []
 
 
@@ -181,10 +184,11 @@ def test_a_host_that_hangs_costs_a_bundle_one_deadline(remote: Host, tree: Path)
             *("bundle", "collect", "--samples", "3", "--interval", "1ms", "--timeout", "2s"),
             *("--output", tree / "bundle.tar.gz", "--node", remote.url(tree / "node1", hanging)),
             environment=remote.environment,
+            counts_waits=True,
         )
 
     assert done.status == 0, done.err
-    assert done.seconds < 2 * 2 + 4
+    assert done.waited < 2 * 2
     assert "timed out" in doctor("run", "-v", "--bundle", tree / "bundle.tar.gz").out.replace("\n", " ")
 
 

@@ -19,6 +19,8 @@ from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.remote.script import Query, request
 from symphony_doctor.sources.remote.session import RemoteSession
 
+from .waits import counted
+
 WHERE = "ssh://op@n2:2222/opt"
 ROUND = request((Query("P", "/"),))
 # what stands behind the destination is what the host's shell would be given
@@ -128,12 +130,13 @@ def test_silence_costs_the_deadline_and_leaves_no_process(tmp_path: Path) -> Non
     program = (
         "sh -c 'echo $$ > $PLACE/child.new; mv $PLACE/child.new $PLACE/child; sleep 1000' & echo $$ > $PLACE/own; wait"
     )
-    began = time.monotonic()
-    found = lost(session(tmp_path, program), seconds=2.0)
+    waited: list[float] = []
+    with counted(waited.append):
+        found = lost(session(tmp_path, program), seconds=2.0)
 
     assert found.state is State.TIMED_OUT
     assert "timed out" in found.why
-    assert time.monotonic() - began < 10
+    assert max(waited, default=0) < 2 * 2.0
     for name in ("own", "child"):
         assert is_gone(int((tmp_path / name).read_text()))
 

@@ -13,11 +13,13 @@ import json
 import os
 import pkgutil
 import resource
+import runpy
 import select
 import signal
 import socket
 import sys
 import time
+import unittest.mock  # noqa: F401 - for waits.py, once instead of in each fork
 from pathlib import Path
 
 import symphony_doctor
@@ -25,6 +27,7 @@ from symphony_doctor.entry import main
 from symphony_doctor.lab.processes import enter
 
 _MOST = 1 << 20
+_WAITS = str(Path(__file__).with_name("waits.py"))
 
 
 def serve(connection: socket.socket) -> None:
@@ -58,7 +61,10 @@ def run(order: dict[str, object], files: list[int]) -> None:
     assert isinstance(memory, int)
     resource.setrlimit(resource.RLIMIT_AS, (memory, memory))
     sys.argv = [str(program), *arguments]
-    main()
+    if "WAITS_FILE" in environment:
+        runpy.run_path(_WAITS, run_name="__main__")
+    else:
+        main()
 
 
 def load() -> None:

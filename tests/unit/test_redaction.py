@@ -6,7 +6,6 @@ import json
 import os
 import pickle
 import re
-import time
 from collections.abc import Callable
 from functools import partial
 from urllib.parse import quote, quote_plus
@@ -375,18 +374,6 @@ def test_that_something_is_a_secret_is_no_leak_of_the_password_true(secrets: Sec
     secrets.fingerprint("true")
     assert secrets.leaks('{"secret":true,"value":"secret:0a0b0c0d"}') == ()
     assert secrets.leaks('{"password":"true"}')
-
-
-def test_large_documents_are_quick(secrets: Secrets) -> None:
-    for index in range(25):
-        secrets.fingerprint(nkey.create_seed(Kind.ACCOUNT))
-        secrets.fingerprint(f'p@ss"{index}<w>&/{os.urandom(6).hex()}')
-    line = json.dumps({"name": "KV_symphony", "admin": nkey.public_of_seed(nkey.create_seed(Kind.ACCOUNT))}) + "\n"
-    document = line * (3_000_000 // len(line))
-    start = time.process_time()
-    assert secrets.leaks(document) == ()
-    # Some 0.3 s where it was written; the margin is for a busy machine.
-    assert time.process_time() - start < 3
 
 
 @pytest.mark.parametrize(

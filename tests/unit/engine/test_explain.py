@@ -2,7 +2,6 @@ from __future__ import annotations
 
 import re
 from itertools import permutations
-from time import process_time
 
 import pytest
 from msgspec.structs import replace
@@ -13,6 +12,7 @@ from symphony_doctor.model.check import Because, Same
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.reports.json_v1 import schema
+from symphony_doctor.testing.growth import instructions
 
 from .builder import CLUSTER, check, finding, saying
 
@@ -225,12 +225,11 @@ def test_many_findings_under_many_are_matched_in_no_time() -> None:
         (TIP, (Because(LEAF, Same.SUBJECT | Same.NODES),), tuple(finding(subject, "node2") for subject in many)),
     )
 
-    began = process_time()
-    found = explain(rules)
+    work, found = instructions(lambda: explain(rules))
 
     assert sum(item.cause is None for item in found) == len(many)
-    # every pair compared takes some ten seconds; by a table it is a fraction of one
-    assert process_time() - began < 5
+    # to compare every pair takes several instructions for each of the others
+    assert work / len(many) < 3 * len(many) / 2
 
 
 @pytest.mark.parametrize(

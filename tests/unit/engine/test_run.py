@@ -3,12 +3,16 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
+from itertools import count
 from typing import Any
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.engine import isolation
 from symphony_doctor.engine import run as module
 from symphony_doctor.engine.run import Outcome, run
 from symphony_doctor.model.check import Check, Parameter
@@ -187,8 +191,9 @@ def test_a_function_that_returns_nothing_crashed() -> None:
     assert "NoneType" in result.reason
 
 
-def test_a_rule_that_never_returns_is_left_behind() -> None:
+def test_a_rule_that_never_returns_is_left_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     release = threading.Event()
+    monkeypatch.setattr(isolation, "time", mock.Mock(wraps=time, monotonic=count(0, 3).__next__))
 
     def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
         yield finding("before")
@@ -199,7 +204,7 @@ def test_a_rule_that_never_returns_is_left_behind() -> None:
 
     assert (hung.result.status, hung.result.reason) == (Status.CRASHED, "timed out after 3 s")
     assert hung.findings == ()
-    assert hung.result.duration_ms >= 2900
+    assert hung.result.duration_ms == 3000
     assert good.result.status is Status.FAILED
 
 
@@ -331,14 +336,15 @@ def test_a_threshold_that_a_rule_does_not_have_is_a_crash_and_no_silence() -> No
     assert "least" in said.result.reason
 
 
-def test_every_rule_is_timed() -> None:
-    started = threading.Event()
+def test_every_rule_is_timed(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = [100.0]
+    monkeypatch.setattr(module, "time", mock.Mock(wraps=time, perf_counter=lambda: clock[0]))
 
     def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
-        started.wait(0.05)
+        clock[0] += 0.05
         yield finding()
 
-    assert 40 < outcome(rule).result.duration_ms < 60_000
+    assert outcome(rule).result.duration_ms == 50
 
 
 def test_no_rule_is_no_outcome() -> None:

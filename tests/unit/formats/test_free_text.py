@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from pathlib import Path
 from urllib.parse import quote
 
@@ -107,34 +106,3 @@ BITS = [
 def test_what_was_masked_stays_as_it_is(bits: list[str], between: str) -> None:
     once = masked(between.join(bits))
     assert masked(once) == once
-
-
-HOSTILE = {
-    "names": "password ",
-    "names with signs": "pwd=",
-    "open quotes": 'password="\\',
-    "quotes": "token='",
-    "backslashes": "\\",
-    "options": " -p -u",
-    "logins": "a:b@c:1",
-    "signs": "@",
-    "dollars": "$a$",
-    "escapes": "\\u0070",
-    "percents": "%2525",
-    "tags": "<password ",
-    "lists": 'passwords=["a",',
-    "headers": "Authorization: x=",
-    "cookies": "Cookie: a=b;",
-    "runs": "aB3/" * 20 + " ",
-    "ends": "password=a,b;c&",
-    "many names": "".join(f"{chr(97 + n % 26)}{chr(97 + n // 26)}pass=1 " for n in range(500)),
-}
-
-
-@pytest.mark.parametrize("case", HOSTILE)
-def test_time_is_of_the_length(case: str) -> None:
-    text = HOSTILE[case] * (60_000 // len(HOSTILE[case]))
-    start = time.process_time()
-    secret_values.find(text)
-    # the slowest takes a fifth of it; what grows with the square takes ten times as long
-    assert time.process_time() - start < 3

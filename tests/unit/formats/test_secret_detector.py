@@ -6,7 +6,6 @@ import ast
 import base64
 import json
 import tarfile
-import time
 from pathlib import Path
 from urllib.parse import quote
 
@@ -17,7 +16,7 @@ from symphony_doctor.bundles.files import BundleFile
 from symphony_doctor.bundles.manifest import MANIFEST, Manifest, entry_of, read_manifest, to_json
 from symphony_doctor.bundles.write import pack
 from symphony_doctor.cli.main import cli
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, encode_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import Kind, encode_seed, public_of_seed
 from symphony_doctor.formats.secrets import detector as secret_detector
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.detector import Suspicion, detect
@@ -156,23 +155,3 @@ def test_without_the_masking_verify_names_file_line_and_kind_and_never_the_value
     assert all(line.startswith(f"{log.name}, line ") for line in lines)
     assert len(lines) > 0.9 * len(SECRETS)
     assert "hunter" not in done.output
-
-
-def test_megabytes_take_a_second() -> None:
-    line = '{"name":"KV_symphony","id":"%s","created":"2026-12-17T18:04:11.%06dZ"}\n'
-    keys = [public_of_seed(create_seed(Kind.ACCOUNT)) for _ in range(50)]
-    document = "".join(line % (keys[number % 50], number) for number in range(40_000)).encode()
-    start = time.process_time()
-    assert list(detect(document)) == []
-    # some 0.4 s for 5 MB where it was written; the margin is for a busy machine
-    assert time.process_time() - start < 5
-
-
-@pytest.mark.parametrize(
-    "part",
-    ["password=", "a:b@c:", "%25", "\\", "aB3x" * 9 + " ", "<", "a=", " -u a", "$a$", "assword ", "passwordx=1a "],
-)
-def test_time_is_of_the_length(part: str) -> None:
-    start = time.process_time()
-    list(detect((part * (100_000 // len(part))).encode()))
-    assert time.process_time() - start < 2

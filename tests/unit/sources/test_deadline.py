@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 
 import pytest
 
@@ -13,7 +12,10 @@ from symphony_doctor.sources.deadline import Deadline, pause_after, run_in_threa
 
 def test_what_is_left_is_never_negative() -> None:
     assert Deadline.after(-5).remaining == 0
-    assert 59 < Deadline.after(60).remaining <= 60
+    deadline = Deadline.after(60)
+    assert deadline.seconds == 60
+    assert deadline.remaining <= 60
+    assert Deadline(100, clock=lambda: 40).remaining == 60
 
 
 def test_work_and_its_errors_come_back() -> None:
@@ -40,18 +42,28 @@ def test_an_error_that_means_something_to_asyncio_is_no_timeout(error: BaseExcep
         assert raised.value.__cause__ is error
 
 
+class Endless:
+    """Work that ends when it is released, or when the test hangs."""
+
+    def __init__(self) -> None:
+        self.release, self.has_ended = threading.Event(), False
+
+    def __call__(self) -> None:
+        self.release.wait(60)
+        self.has_ended = True
+
+
 def test_work_that_never_ends_is_left_behind() -> None:
     """The deadline holds, and neither the loop nor the process waits for the thread."""
-    release = threading.Event()
-    began = time.monotonic()
+    work = Endless()
     with pytest.raises(TimeoutError):
-        asyncio.run(run_in_thread(release.wait, Deadline.after(0.05)))
-    assert time.monotonic() - began < 10
-    release.set()
+        asyncio.run(run_in_thread(work, Deadline.after(0.05)))
+    assert not work.has_ended
+    work.release.set()
 
 
 def test_name_resolution_is_left_behind() -> None:
-    release = threading.Event()
+    work = Endless()
 
     async def main() -> int:
         use_daemon_threads()
@@ -59,16 +71,15 @@ def test_name_resolution_is_left_behind() -> None:
         with pytest.raises(LookupError):
             await loop.run_in_executor(None, fail)
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(loop.run_in_executor(None, release.wait), 0.05)
+            await asyncio.wait_for(loop.run_in_executor(None, work), 0.05)
         return await loop.run_in_executor(None, lambda: 7)
 
     def fail() -> None:
         raise LookupError("x")
 
-    began = time.monotonic()
     assert asyncio.run(main()) == 7
-    assert time.monotonic() - began < 10
-    release.set()
+    assert not work.has_ended
+    work.release.set()
 
 
 def test_the_pause_is_as_long_as_the_work_before_and_never_shorter_than_usual() -> None:

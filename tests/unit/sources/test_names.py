@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import base64
-import time
 from collections.abc import Callable
+from unittest import mock
 
 import pytest
 
@@ -50,7 +50,6 @@ def test_many_names_cost_little() -> None:
     known = Secrets(bytes(32))
     known.fingerprint("Tr0ub4dor&3")
     seen = snapshot(*(f"KV_ext_{number:06}" for number in range(100_000)))
-    start = time.process_time()
-    without_secrets(seen, known.redact)
-    # Some 0.1 s where it was written; the margin is for a busy machine.
-    assert time.process_time() - start < 1
+    redact = mock.Mock(wraps=known.redact)
+    assert without_secrets(seen, redact) is seen
+    assert redact.call_count == 1

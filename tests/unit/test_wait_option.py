@@ -1,0 +1,34 @@
+"""``--wait`` looks again until its time is over, on a clock that only its own pauses move."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from symphony_doctor.workflows import diagnose
+
+
+@pytest.mark.parametrize(("healthy_from", "ends_at"), [(float("inf"), 4.5), (2.0, 2.0), (0.0, 0.0)])
+def test_it_ends_when_the_cluster_is_healthy_or_the_time_is_over(healthy_from: float, ends_at: float) -> None:
+    pauses: list[float] = []
+
+    async def pause(seconds: float) -> bool:
+        pauses.append(seconds)
+        assert len(pauses) < 100
+        return False
+
+    with mock.patch.multiple(
+        diagnose,
+        _PAUSE=1.0,
+        time=SimpleNamespace(monotonic=lambda: sum(pauses), process_time=lambda: 0.0),
+        pause_or_stop=pause,
+        observe_or_stop=mock.AsyncMock(return_value=(None, False)),
+        judge=lambda *_, **__: SimpleNamespace(is_healthy=sum(pauses) >= healthy_from),
+        replace=lambda report, **_: report,
+        tell_waiting=mock.Mock(),
+    ):
+        asyncio.run(diagnose.diagnose_with_snapshot(mock.Mock(), (), mock.Mock(), wait=4.5, stoppable=True))
+    assert sum(pauses) == ends_at
