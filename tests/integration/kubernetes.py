@@ -1,6 +1,7 @@
 """A real Kubernetes of one machine: control plane, kubelet, and containers of containerd.
 
 Its API server listens on loopback, its kubelet on an interface of its own that leads nowhere. It needs root.
+The kubelet and containerd have mount, IPC and UTS namespaces of their own, and keep the pods in cgroups of their own.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from .program import free_port
 
 PROGRAMS = (
     "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kubectl", "containerd", "ctr",
-    "openssl", "ip",
+    "openssl", "ip", "unshare", "nsenter",
 )  # fmt: skip
 CNI = Path("/usr/lib/cni")
 _PATH = os.pathsep.join(
@@ -38,6 +39,23 @@ _ADDRESS = "10.89.0.1"
 _INTERFACE = "doctor-kube"
 _BRIDGE = "doctor-pods"
 _SECONDS = 240.0
+_CGROUPS = Path("/sys/fs/cgroup")
+_ISOLATION = """
+for folder in /run/containerd /run/netns /var/lib/cni /var/lib/kubelet /var/log/containers; do
+    mkdir -p $folder
+    mount -t tmpfs tmpfs $folder
+done
+# No namespace has these settings of the kernel. The kubelet finds files with the values that it would set
+for each in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \\
+    kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
+    file=$(mktemp -p /var/lib/kubelet)
+    echo ${each#*=} > $file
+    mount --bind $file /proc/sys/${each%=*}
+done
+mount --make-rshared /
+echo ready
+exec cat
+"""
 
 
 @dataclass(frozen=True)
@@ -84,8 +102,10 @@ def cluster(root: Path) -> Iterator[Kubernetes]:
         _run("ip", "address", "add", f"{_ADDRESS}/32", "dev", _INTERFACE)
         _run("ip", "link", "set", _INTERFACE, "up")
         found = _control_plane(root, stack)
-        _containers(root, stack)
-        _kubelet(root, stack)
+        group = _cgroups(stack)
+        inside = _namespaces(stack)
+        _containers(root, stack, inside)
+        _kubelet(root, stack, inside, group)
         wait(lambda: '"Ready"' in _conditions(found), f"a machine that is ready ({root}/kubelet.log)")
         try:
             yield found
@@ -150,7 +170,39 @@ def _control_plane(root: Path, stack: contextlib.ExitStack) -> Kubernetes:
     return found
 
 
-def _containers(root: Path, stack: contextlib.ExitStack) -> None:
+def _cgroups(stack: contextlib.ExitStack) -> str:
+    """Make a cgroup in each hierarchy, and return its name: the kubelet removes all pods that it does not know."""
+    name = f"symphony-doctor-kubelet-{os.getpid()}"
+    is_unified = (_CGROUPS / "cgroup.procs").exists()
+    for tasks in [_CGROUPS / "cgroup.procs"] if is_unified else _CGROUPS.glob("*/cgroup.procs"):
+        (tasks.parent / name).mkdir(exist_ok=True)
+        stack.callback(_remove_cgroup, tasks.parent / name)
+    return name
+
+
+def _remove_cgroup(group: Path) -> None:
+    def is_gone() -> bool:
+        for folder, _, _ in os.walk(group, topdown=False):
+            with contextlib.suppress(OSError):
+                for process in Path(folder, "cgroup.procs").read_text().split():
+                    os.kill(int(process), signal.SIGKILL)
+                Path(folder).rmdir()
+        return not group.exists()
+
+    wait(is_gone, f"the end of the processes in {group}")
+
+
+def _namespaces(stack: contextlib.ExitStack) -> tuple[str, ...]:
+    """Make the namespaces, and return the command that runs a program in them."""
+    kinds = ("--mount", "--ipc", "--uts")
+    command = [str(shutil.which("unshare", path=_PATH)), *kinds, "--propagation=slave", "sh", "-ec", _ISOLATION]
+    holder = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+    assert holder.stdout is not None
+    assert holder.stdout.readline() == b"ready\n"
+    return (str(shutil.which("nsenter", path=_PATH)), f"--target={holder.pid}", *kinds)
+
+
+def _containers(root: Path, stack: contextlib.ExitStack, inside: tuple[str, ...]) -> None:
     network = {
         "cniVersion": "0.4.0", "name": "pods", "plugins": [
             {"type": "bridge", "bridge": _BRIDGE, "isGateway": True,
@@ -170,7 +222,7 @@ def _containers(root: Path, stack: contextlib.ExitStack) -> None:
         f'[plugins."io.containerd.grpc.v1.cri".cni]\nbin_dir = "{CNI}"\nconf_dir = "{root}/cni"\n'
     )
     stack.callback(_end_containers, root)
-    _start(stack, root, "containerd", "--config", str(config))
+    _start(stack, root, "containerd", "--config", str(config), inside=inside)
     address = ("--address", f"{root}/containerd.sock", "--namespace", "k8s.io")
     wait(lambda: _is_done("ctr", *address, "version"), f"containerd ({root}/containerd.log)")
     import_image(root, images.save(root / "image.tar"))
@@ -182,28 +234,28 @@ def import_image(root: Path, image: Path) -> None:
     _run("ctr", *address, "images", "import", "--snapshotter", "native", str(image))
 
 
-def _kubelet(root: Path, stack: contextlib.ExitStack) -> None:
+def _kubelet(root: Path, stack: contextlib.ExitStack, inside: tuple[str, ...], group: str) -> None:
     settings = {
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "address": _ADDRESS,
         "port": free_port(), "healthzPort": 0, "readOnlyPort": 0, "cgroupDriver": "cgroupfs", "failSwapOn": False,
         "containerRuntimeEndpoint": f"unix://{root}/containerd.sock", "enforceNodeAllocatable": [],
         "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
         "authorization": {"mode": "AlwaysAllow"}, "evictionHard": {"memory.available": "1Mi"},
-        "cgroupRoot": "/", "failCgroupV1": False,
+        "cgroupRoot": f"/{group}", "failCgroupV1": False,
         "podLogsDir": f"{root}/pod-logs", "localStorageCapacityIsolation": False,
     }  # fmt: skip
     (root / "kubelet.json").write_text(json.dumps(settings))
     _start(
         stack, root, "kubelet", f"--config={root}/kubelet.json", f"--kubeconfig={root}/admin.kubeconfig",
         f"--root-dir={root}/kubelet", f"--hostname-override={MACHINE}", f"--node-ip={_ADDRESS}",
-        f"--cert-dir={root}/certificates",
+        f"--cert-dir={root}/certificates", inside=inside,
     )  # fmt: skip
 
 
-def _start(stack: contextlib.ExitStack, root: Path, name: str, *arguments: str) -> None:
+def _start(stack: contextlib.ExitStack, root: Path, name: str, *arguments: str, inside: tuple[str, ...] = ()) -> None:
     with (root / f"{name}.log").open("wb") as log:
         process = subprocess.Popen(
-            [str(shutil.which(name, path=_PATH)), *arguments],
+            [*inside, str(shutil.which(name, path=_PATH)), *arguments],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -223,7 +275,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 
 
 def _end_containers(root: Path) -> None:
-    """End what containerd leaves running, and unmount what the kubelet has mounted."""
+    """End what containerd leaves running. The mounts end with their namespace."""
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             words = (process / "cmdline").read_bytes().split(b"\0")
@@ -231,9 +283,6 @@ def _end_containers(root: Path) -> None:
                 children = (process / "task" / process.name / "children").read_text().split()
                 for each in (*children, process.name):
                     os.kill(int(each), signal.SIGKILL)
-    mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
-    for mount in reversed([each for each in mounts if each.startswith(f"{root}/")]):
-        _is_done("umount", "--lazy", mount)
 
 
 def _remove_interfaces() -> None:
