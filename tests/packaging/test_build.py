@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.cli import main
-from tools.release import replace_files
+from tests.unit.tools import tool
 
 TREE = Path(__file__).parents[2]
 
@@ -41,7 +41,7 @@ def test_a_second_build_replaces_the_files_of_the_first(tmp_path: Path) -> None:
         (built := tmp_path / version).mkdir()
         (built / f"symphony_doctor-{version}.whl").touch()
         (built / "SHA256SUMS").write_text(version)
-        replace_files(tmp_path / "dist", built)
+        tool("release").replace_files(tmp_path / "dist", built)
 
     found = {each.name: each.read_text() for each in (tmp_path / "dist").iterdir()}
     assert found == {"symphony_doctor-2.whl": "", "SHA256SUMS": "2"}
