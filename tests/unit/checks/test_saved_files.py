@@ -16,11 +16,15 @@ from pathlib import Path
 from typing import TypeAlias
 
 import pytest
+import trustme
 
 from symphony_doctor.cli.main import run
+from symphony_doctor.errors import InputError
+from symphony_doctor.lab.identity import credentials
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.sources.logs.files import rotated
 from symphony_doctor.sources.logs.parts import tail_of
+from symphony_doctor.sources.nats.credentials import checked_tls, creds_file, sign_in
 from symphony_doctor.testing import changed
 
 from .judging import only, silent, skipped
@@ -204,3 +208,23 @@ def test_sarif_has_the_relative_paths_that_were_given(doctor: Doctor, tree: Tree
     first = json.loads(Path("out.sarif").read_text())["runs"][0]["results"][0]["locations"][0]["physicalLocation"]
     assert first["artifactLocation"] == {"uri": "node2/nats.config"}
     assert first["region"]["startLine"] > 1
+
+
+def test_a_ca_certificate_is_read_with_a_mark_and_its_encoding_is_named(tmp_path: Path) -> None:
+    text, path = trustme.CA().cert_pem.bytes().decode(), tmp_path / "ca.pem"
+    path.write_text(text, "utf-8-sig")
+    assert len(checked_tls(path, None, None, "--tlsca").context().get_ca_certs()) == 1
+
+    path.write_text(text, "utf-16")
+    with pytest.raises(InputError, match=r"ca\.pem is in UTF-16"):
+        checked_tls(path, None, None, "--tlsca")
+
+
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_credentials_are_read_in_each_encoding(tree: Tree, encoding: str) -> None:
+    text = credentials(tree.user, "alice")
+    Path("alice.creds").write_text(text, encoding, newline="\r\n")
+
+    login = sign_in(creds_file(Path("alice.creds")))
+
+    assert login["user_jwt_cb"]().decode() == text.splitlines()[1]
