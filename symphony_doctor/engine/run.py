@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe, log_traceback
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind
-from symphony_doctor.model.earlier_api import results_of, with_shell_lines
+from symphony_doctor.model.earlier_api import is_version_1, results_of, with_shell_lines
 from symphony_doctor.model.evidence import EvidenceMissing, Missing, Reason, State
 from symphony_doctor.model.finding import Finding, Gap
 from symphony_doctor.model.report import CheckResult, Status
@@ -99,6 +99,7 @@ def _result(rule: Check, said: _Said, cluster: Cluster) -> CheckResult:
         gaps=tuple(said.gaps),
         passed_on=_passed_on(said.gaps, cluster) if status is Status.SKIPPED and not rule.compares else (),
         is_applicable=status in {Status.FAILED, Status.CRASHED} or Kind.POD not in rule.needs or _has_pods(cluster),
+        is_version_1=is_version_1(rule),
     )
 
 

@@ -62,6 +62,11 @@ def _may_be_version_1(function: Callable[..., object]) -> bool:
     return not str(namespace.get("__name__")).startswith("symphony_doctor.") and _declared(namespace) in {1, None}
 
 
+def is_version_1(rule: Check) -> bool:
+    """Tell whether the module or the package of a check declares version 1."""
+    return _declared(_namespace(rule.function)) == 1
+
+
 class Version1Arguments(StructMeta):
     """Metaclass of the structs whose constructor also takes the arguments of version 1."""
 
@@ -105,7 +110,7 @@ def results_of(rule: Check, cluster: Cluster, thresholds: Mapping[str, float]) -
         return
     adapted = _without_unknown_clients(cluster)
     try:
-        yield from rule(adapted if _declared(_namespace(rule.function)) == 1 else cluster, **thresholds)
+        yield from rule(adapted if is_version_1(rule) else cluster, **thresholds)
     except AttributeError as error:
         # a module that declares no version shows only here that it relies on the port
         unknown = [now for now, then in zip(adapted.nodes, cluster.nodes, strict=True) if now is not then]

@@ -44,6 +44,8 @@ class CheckResult(Struct, frozen=True):
     """of a skipped check: the nodes on which it found no fault, if evidence was missing on the others only"""
     is_applicable: bool = True
     """false for a check of containers where the nodes run in none"""
+    is_version_1: bool = False
+    """the check is for version 1 of the API, in which it was enough to pass on the nodes that were asked for"""
 
 
 class ReportedFinding(Struct, frozen=True):
@@ -206,7 +208,7 @@ class Report(Struct, frozen=True):
         Where every check was skipped, or no node has anything to look at, nothing is proven either.
         """
         nothing = bool(self.results) and (
-            all(result.status is Status.SKIPPED for result in self.results)
+            all(each.status is Status.SKIPPED and not (each.is_version_1 and each.passed_on) for each in self.results)
             or (bool(self.nodes) and not any(node.sources for node in self.nodes))
         )
         return nothing or bool(self.unseen or self.differences) or any(result.unproven for result in self.results)

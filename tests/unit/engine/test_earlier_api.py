@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from symphony_doctor import api
+from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import directory_provider
 from symphony_doctor.engine.run import Outcome
@@ -98,6 +99,15 @@ def test_missing_takes_the_sentence_by_either_name() -> None:
     assert missing(state=api.State.DENIED, detail="no list").why == "no list"
     assert replace(api.NOT_ASKED, why="no list").why == "no list"
     assert {"why", "detail"} <= inspect.signature(api.Missing).parameters.keys()
+
+
+@pytest.mark.parametrize(
+    ("version", "node", "is_unproven"), [(VERSION_1, "node1", False), (VERSION_1, None, True), (LATER, "node1", True)]
+)
+def test_the_only_check_leaves_out_a_node(tmp_path: Path, version: str, node: str | None, *, is_unproven: bool) -> None:
+    skipped = outcome(tmp_path, version, f'yield Gap({node!r}, Missing(State.NOT_ASKED, why="no list"))', healthy())
+    assert (skipped.result.status, skipped.result.reason[-7:]) == ("skipped", "no list")
+    assert diagnose([skipped.check], healthy()).is_unproven is is_unproven
 
 
 def unknown_port(folder: Path) -> api.Cluster:
