@@ -20,7 +20,13 @@ from nats.aio.client import Client
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
-from symphony_doctor.remedies.adoption import AdoptionFailed, ConsumerRecord, ServerState, StreamRecord, ask_jetstream
+from symphony_doctor.remedies.join_requests import (
+    AdoptionFailed,
+    ConsumerRecord,
+    ServerState,
+    StreamRecord,
+    ask_jetstream,
+)
 from symphony_doctor.remedies.stream_backup import back_up, last_sequence, restore
 
 _HELD: Final = "_symphony_doctor.held"

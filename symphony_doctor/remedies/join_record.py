@@ -19,8 +19,8 @@ from msgspec import Struct, field
 from symphony_doctor.errors import InputError, JournalError, UsageError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.remedies.adoption import StreamRecord
 from symphony_doctor.remedies.files import synchronise, write_all
+from symphony_doctor.remedies.join_requests import StreamRecord
 from symphony_doctor.sources.files.reading import read_file
 
 FOLDER = "joins"

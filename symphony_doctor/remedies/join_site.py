@@ -18,7 +18,6 @@ from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.remedies.account_logins import AccountLogins
-from symphony_doctor.remedies.adoption import ServerState, StreamRecord, ask_jetstream, read_all_streams, read_state
 from symphony_doctor.remedies.join_configuration import NodeFiles, PlannedNode
 from symphony_doctor.remedies.join_memory import (
     bring_back,
@@ -30,6 +29,13 @@ from symphony_doctor.remedies.join_memory import (
     with_refills,
 )
 from symphony_doctor.remedies.join_record import JoinRecord, Kept, Phase, RecordFile
+from symphony_doctor.remedies.join_requests import (
+    ServerState,
+    StreamRecord,
+    ask_jetstream,
+    read_all_streams,
+    read_state,
+)
 from symphony_doctor.remedies.step_io import Endpoint, connect
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.credentials import Credentials, Tls

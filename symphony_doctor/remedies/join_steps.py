@@ -16,11 +16,11 @@ from nats.aio.client import Client
 
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.formats.nats.join_config import without_tag
-from symphony_doctor.remedies.adoption import StreamRecord
 from symphony_doctor.remedies.join_configuration import NATS, PlannedNode
 from symphony_doctor.remedies.join_memory import create_again, stream_info
 from symphony_doctor.remedies.join_record import Phase
 from symphony_doctor.remedies.join_replicas import ReadRoom, Replication
+from symphony_doctor.remedies.join_requests import StreamRecord
 from symphony_doctor.remedies.join_site import JoinFailed, Site
 from symphony_doctor.remedies.join_state import (
     ChangedMeanwhile,

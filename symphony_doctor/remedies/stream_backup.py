@@ -13,8 +13,8 @@ from typing import Any, Final
 import nats.errors
 from nats.aio.client import Client
 
-from symphony_doctor.remedies.adoption import AdoptionFailed, ask_jetstream
 from symphony_doctor.remedies.files import synchronise, write_all
+from symphony_doctor.remedies.join_requests import AdoptionFailed, ask_jetstream
 
 _PART: Final = 128 * 1024
 _ANSWER: Final = 30.0
