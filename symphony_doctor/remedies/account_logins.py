@@ -25,7 +25,7 @@ from symphony_doctor.formats.nats.jwt_change import (
 from symphony_doctor.formats.nats.jwt_trust import Validity, validity
 from symphony_doctor.model.action import Access
 from symphony_doctor.remedies.access import LIFETIME, temporary_user
-from symphony_doctor.remedies.join_requests import AdoptionFailed
+from symphony_doctor.remedies.join_requests import RequestFailed
 from symphony_doctor.remedies.resolvers import Copies, push, read_copies
 from symphony_doctor.sources.nats.credentials import Credentials
 
@@ -92,7 +92,7 @@ class AccountLogins:
     ) -> Credentials | None:
         """Return a user of an account; ``None`` where there is no way to get one.
 
-        Raises ``AdoptionFailed`` if a temporary key is needed, and the JWT cannot be changed safely.
+        Raises ``RequestFailed`` if a temporary key is needed, and the JWT cannot be changed safely.
         """
         if account in self._given:
             return self._given[account]
@@ -119,7 +119,7 @@ class AccountLogins:
     async def remove_key(self, system: Client, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep what else its JWT says by now.
 
-        Tell whether it is known to be gone. Raises ``AdoptionFailed``.
+        Tell whether it is known to be gone. Raises ``RequestFailed``.
         """
         self._temporary.pop(account, None)
         copies = await read_copies(system, account)
@@ -159,5 +159,5 @@ async def _push(system: Client, jwt: Jwt, servers: int) -> None:
         raise JwtChangeError(why)
 
 
-def _failure(account: str, error: JwtChangeError) -> AdoptionFailed:
-    return AdoptionFailed(f"cannot change the JWT of account {account}: {error}")
+def _failure(account: str, error: JwtChangeError) -> RequestFailed:
+    return RequestFailed(f"cannot change the JWT of account {account}: {error}")

@@ -21,8 +21,8 @@ from nats.aio.client import Client
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.remedies.join_requests import (
-    AdoptionFailed,
     ConsumerRecord,
+    RequestFailed,
     ServerState,
     StreamRecord,
     ask_jetstream,
@@ -188,7 +188,7 @@ async def create_consumers(client: Client, stream: StreamRecord) -> None:
             subject = f"{stream.name}.{each.name}"
             try:
                 await ask_jetstream(client, f"CONSUMER.INFO.{subject}", {})
-            except AdoptionFailed:
+            except RequestFailed:
                 config = {**each.config, "num_replicas": min(1, each.config.get("num_replicas", 0))}
                 body = {"stream_name": stream.name, "config": config}
                 await ask_jetstream(client, f"CONSUMER.DURABLE.CREATE.{subject}", body)
@@ -198,7 +198,7 @@ async def _pause(client: Client, stream: str, consumer: str, until: str | None) 
     """Pause a consumer, or end its pause; tell whether it exists."""
     try:
         await ask_jetstream(client, f"CONSUMER.PAUSE.{stream}.{consumer}", {"pause_until": until})
-    except AdoptionFailed as error:
+    except RequestFailed as error:
         if error.code != _NO_CONSUMER:
             raise
         return False
@@ -210,7 +210,7 @@ async def _resume(client: Client, stream: str, consumer: ConsumerRecord) -> None
     wanted, until = consumer.config.get("pause_until"), time.monotonic() + _ASSIGNED
     while time.monotonic() < until:
         if await _pause(client, stream, consumer.name, wanted):
-            with suppress(AdoptionFailed):
+            with suppress(RequestFailed):
                 info = await ask_jetstream(client, f"CONSUMER.INFO.{stream}.{consumer.name}", {})
                 if info["config"].get("pause_until") == wanted:
                     return
@@ -221,7 +221,7 @@ async def stream_info(client: Client, stream: str) -> dict[str, Any] | None:
     """Return STREAM.INFO; ``None`` if there is no such stream."""
     try:
         return await ask_jetstream(client, f"STREAM.INFO.{stream}", {})
-    except AdoptionFailed as error:
+    except RequestFailed as error:
         if error.code == _NOT_FOUND:
             return None
         raise

@@ -30,7 +30,7 @@ _TRANSIENT: Final = frozenset({10004, 10005, 10008, 10009, 10023, 10035, 10039, 
 _MEMORY: Final = "memory"
 
 
-class AdoptionFailed(DoctorError):  # noqa: N818 - named by what it is
+class RequestFailed(DoctorError):  # noqa: N818 - named by what it is
     """A server did not do what was asked; the message names the stream or the server, and its answer."""
 
     exit_code = 1
@@ -168,7 +168,7 @@ async def read_streams(system: Client, server: str) -> tuple[StreamRecord, ...]:
     async def accounts(**options: object) -> dict[str, list[Any]]:
         answer = await _ask_server(system, server, "JSZ", {"accounts": True, **options}, seconds=30.0)
         if answer is None:
-            raise AdoptionFailed(f"{server} does not list its streams")
+            raise RequestFailed(f"{server} does not list its streams")
         return {each["id"]: each.get("stream_detail") or [] for each in answer.get("account_details") or ()}
 
     details = {"streams": True, "consumer": True, "config": True}
@@ -235,7 +235,7 @@ def _consumers(server: str, details: Iterable[Mapping[str, Any]]) -> Iterator[Co
 async def ask_jetstream(
     client: Client, subject: str, body: Mapping[str, Any], *, seconds: float = 30.0
 ) -> dict[str, Any]:
-    """Ask the JetStream API, again while servers still find each other. Raises ``AdoptionFailed``."""
+    """Ask the JetStream API, again while servers still find each other. Raises ``RequestFailed``."""
     until = time.monotonic() + seconds
     payload = json.dumps(body).encode() if body else b""
     while True:
@@ -246,7 +246,7 @@ async def ask_jetstream(
             told = "no server responds"
         except (TimeoutError, nats.errors.Error, OSError) as error:
             if not client.is_connected:
-                raise AdoptionFailed(f"{subject}: the connection was lost") from None
+                raise RequestFailed(f"{subject}: the connection was lost") from None
             told = "no response" if isinstance(error, TimeoutError) else type(error).__name__
         else:
             error_ = answer.get("error")
@@ -254,9 +254,9 @@ async def ask_jetstream(
                 return answer
             told = f"{error_.get('description', 'refused')} ({error_.get('err_code')})"
             if error_.get("err_code") not in _TRANSIENT:
-                raise AdoptionFailed(f"{subject}: {told}", error_.get("err_code"))
+                raise RequestFailed(f"{subject}: {told}", error_.get("err_code"))
         if time.monotonic() > until:
-            raise AdoptionFailed(f"{subject}: {told}")
+            raise RequestFailed(f"{subject}: {told}")
         await asyncio.sleep(_POLL)
 
 

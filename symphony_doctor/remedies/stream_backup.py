@@ -14,7 +14,7 @@ import nats.errors
 from nats.aio.client import Client
 
 from symphony_doctor.remedies.files import synchronise, write_all
-from symphony_doctor.remedies.join_requests import AdoptionFailed, ask_jetstream
+from symphony_doctor.remedies.join_requests import RequestFailed, ask_jetstream
 
 _PART: Final = 128 * 1024
 _ANSWER: Final = 30.0
@@ -27,7 +27,7 @@ _BUSY: Final = 20.0
 
 
 async def back_up(client: Client, stream: str, path: Path) -> None:
-    """Write a stream with its consumers to a file, which is complete or as it was. Raises ``AdoptionFailed``.
+    """Write a stream with its consumers to a file, which is complete or as it was. Raises ``RequestFailed``.
 
     Only a server that is not clustered, or the leader of the stream, answers.
     """
@@ -49,7 +49,7 @@ async def back_up(client: Client, stream: str, path: Path) -> None:
                     await client.publish(part.reply)
             status = (part.headers or {}).get("Status", "")
             if status.startswith(("4", "5")):
-                raise AdoptionFailed(f"cannot back up stream {stream}: the server reports status {status}")
+                raise RequestFailed(f"cannot back up stream {stream}: the server reports status {status}")
             os.fsync(handle)
         finally:
             os.close(handle)
@@ -57,27 +57,27 @@ async def back_up(client: Client, stream: str, path: Path) -> None:
         synchronise(path.parent)
     except OSError as error:
         why = (error.strerror or "no response").lower()
-        raise AdoptionFailed(f"cannot back up stream {stream} to {path}: {why}") from None
+        raise RequestFailed(f"cannot back up stream {stream} to {path}: {why}") from None
     except nats.errors.Error as error:
-        raise AdoptionFailed(f"cannot back up stream {stream}: {error}") from None
+        raise RequestFailed(f"cannot back up stream {stream}: {error}") from None
     finally:
         temporary.unlink(missing_ok=True)
         await parts.unsubscribe()
 
 
 def last_sequence(path: Path) -> int | None:
-    """Return the last sequence in a backup, ``None`` without one. Raises ``AdoptionFailed``."""
+    """Return the last sequence in a backup, ``None`` without one. Raises ``RequestFailed``."""
     try:
         with path.open("rb") as file:
             return int(json.loads(file.readline())["state"]["last_seq"])
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError):
-        raise AdoptionFailed(f"cannot read the backup {path}") from None
+        raise RequestFailed(f"cannot read the backup {path}") from None
 
 
 async def restore(client: Client, config: Mapping[str, Any], path: Path) -> None:
-    """Restore a stream with a configuration, unless it has all messages of the backup. Raises ``AdoptionFailed``."""
+    """Restore a stream with a configuration, unless it has all messages of the backup. Raises ``RequestFailed``."""
     stream = config["name"]
     try:
         with path.open("rb") as file:
@@ -88,14 +88,14 @@ async def restore(client: Client, config: Mapping[str, Any], path: Path) -> None
                 answer = await _send(client, target, part)
                 error = json.loads(answer).get("error") if answer else None
                 if error:
-                    raise AdoptionFailed(f"cannot restore stream {stream}: {error.get('description', 'refused')}")
+                    raise RequestFailed(f"cannot restore stream {stream}: {error.get('description', 'refused')}")
                 if not part:
                     break
     except OSError as error:
         why = (error.strerror or "no response").lower()
-        raise AdoptionFailed(f"cannot restore stream {stream} from {path}: {why}") from None
+        raise RequestFailed(f"cannot restore stream {stream} from {path}: {why}") from None
     except nats.errors.Error as error:
-        raise AdoptionFailed(f"cannot restore stream {stream}: {error}") from None
+        raise RequestFailed(f"cannot restore stream {stream}: {error}") from None
 
 
 async def _target(client: Client, stream: str, last: int, head: dict[str, Any]) -> str:
@@ -104,7 +104,7 @@ async def _target(client: Client, stream: str, last: int, head: dict[str, Any]) 
     while True:
         try:
             answer = await ask_jetstream(client, f"STREAM.RESTORE.{stream}", head)
-        except AdoptionFailed:
+        except RequestFailed:
             if await _last(client, stream) >= last:
                 return ""
             if time.monotonic() > until:
@@ -118,7 +118,7 @@ async def _last(client: Client, stream: str) -> int:
     """Return the last sequence of a stream; -1 where there is none, or one that is being restored."""
     try:
         answer = await ask_jetstream(client, f"STREAM.INFO.{stream}", {}, seconds=1.0)
-    except AdoptionFailed:
+    except RequestFailed:
         return -1
     return int(answer["state"]["last_seq"])
 
