@@ -134,6 +134,7 @@ SAME: Mapping[str, str] = {
 
 ELSEWHERE: Mapping[str, str] = {
     "K8008 _deadlocks": "tests/integration/test_kubernetes.py",
+    "CF001 _recode": "tests/unit/checks/test_saved_files.py",
     "AC011 _restore": "tests/integration/test_mirrors.py",
     "JS006 form_again": "tests/integration/test_first_start.py",
     "JS008 restart": "tests/integration/test_mirrors.py",
