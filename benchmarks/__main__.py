@@ -52,7 +52,7 @@ def whole() -> None:
 
 def small() -> None:
     """Run each once on next to nothing, except those that start containers."""
-    limits.main()
+    limits.main(is_judged=False)
     diagnosis.main(1)
     files.main(1, 32, 2)
     bundle.main(1, 10, 20)
