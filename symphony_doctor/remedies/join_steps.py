@@ -66,10 +66,12 @@ class Join:
 
     async def connect(self) -> None:
         """Take the steps that are left until all nodes run as one cluster with all streams."""
-        record = self.record
-        if record.phase is Phase.PREPARED and any(self.site.primary.changes()):
-            # it can have run as a single instance since
+        record, config = self.record, self.site.primary.before.config
+        if record.phase is Phase.PREPARED and (config is None or config.cluster is None):
+            # the primary can have run as a single instance since
             record.phase = Phase.SAVED
+        elif record.phase is Phase.PREPARED:
+            await self._write(0, self.site.primary)
         if record.phase in {Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE}:
             await (self._grow() if record.grows else self._inherit() if record.inherits else self._prepare())
         if record.phase is Phase.PREPARED:
@@ -100,10 +102,18 @@ class Join:
                 await site.note(at, folder, kept)
             else:
                 await self._take_over_accounts(at, node)
+                await self._keep_streams(node)
             await write_state(node.shell, folder, state, kept)
             if node is primary:
                 site.complete(Phase.PREPARED)
             await self._write(at, node)
+
+    async def _keep_streams(self, node: PlannedNode) -> None:
+        """Move aside what clients created on a node since an earlier attempt: the new state does not have it."""
+        if await read_metafiles(node.shell, node.after.store, is_running=False):
+            kept = await _unused(node, self.site.kept_storage(node.after))
+            await node.shell.move_aside(f"{node.after.store}/jetstream", kept)
+            self.site.tell(f"{node.name}: its streams are kept in {kept}")
 
     async def _take_back_earlier_release(self) -> None:
         """Give the primary all its streams again if the record has version 1: a server can have deleted them."""
@@ -158,9 +168,9 @@ class Join:
     async def _save_storage(self) -> None:
         """Copy the storage of the stopped primary."""
         site, primary = self.site, self.site.primary
-        store, saved = f"{primary.before.store}/jetstream", site.kept_storage(primary.before)
-        while await primary.shell.exists(f"{saved}/jetstream"):
-            saved += "-again"  # the primary may have run since an earlier copy
+        store = f"{primary.before.store}/jetstream"
+        # the primary may have run since an earlier copy
+        saved = (await _unused(primary, site.kept_storage(primary.before))).removesuffix("/jetstream")
         if await primary.shell.exists(store):
             site.tell(f"Copying the storage of {primary.name} to {saved}")
             await primary.shell.copy(store, f"{saved}/jetstream")
@@ -287,6 +297,13 @@ class Join:
             packed = await self.site.primary.shell.run(script, source, what=f"read {source}")
             script = 'set -e; umask 077; mkdir -p -- "$1"; cd -- "$1"; tar -xf -; chown -R "$(stat -c %u:%g ..)" . || :'
             await node.shell.run(script, node.after.accounts, what=f"write {node.after.accounts}", data=packed)
+
+
+async def _unused(node: PlannedNode, storage: str) -> str:
+    """Return a place for the directory ``jetstream`` of a store that no earlier attempt has used."""
+    while await node.shell.exists(f"{storage}/jetstream"):
+        storage += "-again"
+    return f"{storage}/jetstream"
 
 
 async def _create_again(client: Client, streams: Iterable[StreamRecord]) -> None:

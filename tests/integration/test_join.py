@@ -49,6 +49,28 @@ def test_join_keeps_all_data_and_repairs_a_split_identity(tmp_path: Path) -> Non
     asyncio.run(scenario())
 
 
+def test_a_cluster_that_runs_keeps_its_state_when_the_join_continues(tmp_path: Path) -> None:
+    """The join is killed as its nodes start, clients create streams, and the next command names other addresses."""
+
+    async def scenario() -> None:
+        async with instance.running(tmp_path / "lab", accounts=1) as one:
+            nodes = ("node1", "node2", "node3")
+            await asyncio.to_thread(one.start_and_kill, "Starting node2", *nodes)
+            for name in nodes:
+                await asyncio.to_thread(doctor, "lab", "start", one.directory(name), "--dir", one.lab.root)
+            one.reload()
+            async with one.lab.client("alice") as client:
+                await buckets.create_streams(client, [contents.configuration("NEW", 3)])
+                await contents.publish(client, "NEW", 9)
+            one.before = await contents.record(one.lab)
+            done = await asyncio.to_thread(one.join, *nodes, options=("--yes", "--address", "node2=localhost"))
+            assert done.returncode == 0, (done.stdout, done.stderr)
+            assert "Registering" not in done.stdout
+            assert await one.complaints() == []
+
+    asyncio.run(scenario())
+
+
 def test_a_rehearsal_names_the_accounts_that_stop_the_join(start: Callable[..., Lab]) -> None:
     lab = start(nodes=1)
     places = [lab.nodes[0].directory, lab.root / "node2", lab.root / "node3"]
