@@ -59,6 +59,9 @@ __all__ = [
 HEADROOM_PERCENT: Final = 10
 """The part of a limit that stays free for clients. If less is free already, changes may use this part of the rest."""
 
+SMALL: Final = 16 * 1024 * 1024
+"""Bytes that all changes together may add to a node whose room is unknown, as it is without the system account."""
+
 _NO_PLACEMENT: Final = "!jetstream"
 
 
@@ -338,7 +341,7 @@ class _Judge:
             yield Need(Shortage.VERSION, node.name, f"{node.name} needs a server with {what}", stream.api_level)
         if stream.tags and node.tags is None:
             yield Need(Shortage.UNKNOWN, node.name, f"The server tags of {node.name} are unknown")
-        if limit is None:
+        if limit is None and (stream.size is None or self._now[key] + stream.size - self._before[key] > SMALL):
             yield _unknown_room(stream, node)
         if stream.size is None:
             yield Need(Shortage.UNKNOWN, stream.account, "The size of the stream is unknown")

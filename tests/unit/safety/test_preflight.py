@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.remedies.join_configuration import read_config
 from symphony_doctor.safety.preflight import (
+    SMALL,
     AccountRoom,
     Change,
     NodeRoom,
@@ -128,7 +129,6 @@ def test_unknown_usage_matters_only_with_a_limit() -> None:
         (node("n2", MB), {}, "n2 needs jetstream.max_file of 1.111 MB"),
         (node("n2", 10 * MB, reserved=8 * MB), {"max_bytes": 3 * MB}, "n2 needs jetstream.max_file of 11 MB"),
         (node("n2", free_disk=MB), {}, "of free disk space; it has 1 MB"),
-        (node("n2", None), {}, "The free storage of n2 is unknown"),
         (node("n2", is_available=False), {}, "JetStream must run on n2"),
         (node("n2", tags=("!jetstream",)), {}, "The server tag !jetstream excludes n2"),
         (node("n2", tags=("hdd",)), {"tags": ("!HDD",)}, "The server tag hdd excludes n2"),
@@ -143,6 +143,12 @@ def test_limits_of_a_node(second: NodeRoom, changed: dict[str, Any], words: str)
     (verdict,) = judge(stream(**changed), nodes=(second,))
     assert len(verdict.needs) == 1
     assert words in verdict.reason
+
+
+def test_a_node_of_unknown_room_gets_only_a_little_data() -> None:
+    nodes = (node("n2", None),)
+    assert judge(stream("S", SMALL), nodes=nodes)[0].fits
+    assert judge(stream("S", SMALL + 1), nodes=nodes)[0].reason == "The free storage of n2 is unknown"
 
 
 def test_different_unique_tags_fit() -> None:
