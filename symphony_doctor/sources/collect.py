@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.formats.secrets import find as secret_values
-from symphony_doctor.model.evidence import Evidence, Missing, Reason
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources import load_balancer
@@ -32,6 +32,7 @@ from symphony_doctor.sources.observation import (
     GivenCredentials,
     NodeFiles,
     Observation,
+    ServerAnswers,
 )
 from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.process_pressure import (
@@ -163,8 +164,7 @@ async def collect(
         seen = await query_network(request, files, outside, reading, signers)
     is_unlisted = store_state.is_unlisted(seen)
     if is_unlisted or store_state.is_needed(files, seen):
-        is_stopped = store_state.has_no_leader(seen)
-        files = await _with_states(files, systems, request, read_config if is_unlisted else None, is_stopped=is_stopped)
+        files = await _with_states(files, systems, request, read_config if is_unlisted else None, seen)
     return [*files, *rest, *seen]
 
 
@@ -215,11 +215,18 @@ async def _with_states(
     systems: Mapping[str, FileSystem],
     request: Request,
     read_config: StreamConfigReader | None,
-    *,
-    is_stopped: bool = True,
+    seen: Sequence[Observation] = (),
 ) -> list[NodeFiles]:
     deadline = Deadline.after(request.seconds)
-    reading = partial(store_state.with_states, files, systems, deadline, read_config, is_stopped=is_stopped)
+    reading = partial(
+        store_state.with_states,
+        files,
+        systems,
+        deadline,
+        read_config,
+        is_stopped=store_state.has_no_leader(seen),
+        is_changing=any(isinstance(each, ServerAnswers) and isinstance(each.greeting, Seen) for each in seen),
+    )
     return await request.control.do("stores", "state of the meta group", request.seconds, reading, lambda _: files)
 
 

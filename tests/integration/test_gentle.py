@@ -6,11 +6,20 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.sources.nats.credentials import creds_file
+from symphony_doctor.sources.node import store_state
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.observation import NodeFiles
+from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.diagnose import new_secrets
+from symphony_doctor.workflows.gather import observe
 
 from .program import Done, doctor
 from .test_races import above_info, meanwhile
@@ -57,3 +66,27 @@ def test_a_server_that_hangs_costs_no_evidence_of_the_others(start: Callable[...
 
     assert [each["nodes"] for each in done.findings("QU002")] == [["node3"]]
     assert [each["missing"] for each in done.report["cluster"]["nodes"][:2]] == [[], []]
+
+
+def test_a_stream_that_is_deleted_before_the_meta_log_is_read_has_no_directory(
+    start: Callable[..., Lab], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else it would look like a stream that the meta group does not know."""
+    lab, read_states = start(), store_state.with_states
+
+    async def late(*arguments: Any, **options: Any) -> list[NodeFiles]:  # noqa: ANN401
+        async with lab.client("alice") as client:
+            await buckets.request(client, "STREAM.DELETE.KV_brief", {})
+        return await read_states(*arguments, **options)
+
+    async def scenario() -> Cluster:
+        async with lab.client("alice") as client:
+            await buckets.request(client, "STREAM.CREATE.KV_brief", buckets.bucket_config("KV_brief", 1))
+        nodes = tuple(NodeDirectory(each.directory) for each in lab.nodes)
+        request = Request(nodes, credentials=creds_file(lab.system_credentials, "--creds"), seconds=30)
+        return await observe(request, new_secrets())
+
+    monkeypatch.setattr(store_state, "is_needed", lambda *_: True)
+    monkeypatch.setattr(store_state, "with_states", late)
+    names = {each.name for node in asyncio.run(scenario()).nodes for each in node.stream_directories.get()}
+    assert ("KV_brief" in names, "KV_symphony_roles" in names) == (False, True)

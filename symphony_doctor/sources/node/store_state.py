@@ -107,11 +107,13 @@ async def with_states(
     read_config: StreamConfigReader | None = None,
     *,
     is_stopped: bool = True,
+    is_changing: bool = False,
 ) -> list[NodeFiles]:
     """Read the state of every store. What cannot be read is missing with its reason; nothing raises.
 
     ``read_config`` is given where servers run that cannot be asked for their streams. ``is_stopped`` tells that no
-    server is known to follow a leader: the stores then decide which messages the next start keeps.
+    server is known to follow a leader: the stores then decide which messages the next start keeps. With
+    ``is_changing`` a server runs, so clients can have deleted streams since the directories were listed.
     """
     shared = _in_several(nodes)
     read_assigned = partial(_read_assignments, read_config.answered if read_config is not None else None)
@@ -139,8 +141,8 @@ async def with_states(
         if groups := _with_newer_minority(found.values()):
             stored = [node for node in found.values() if _meta(node) is not None]
             keep(stored, await each(stored, partial(_with_logs, groups)))
-    if read_config is not None:
-        found = await _reconciled(found, file_systems, deadline)
+    if read_config is not None or is_changing:
+        found = await _reconciled(found, file_systems, deadline, adds=read_config is not None)
     known = _assigned(found.values())
     unknown = [node for node in found.values() if _meta(node) is not None and _holds_more(node, known)]
     keep(unknown, await each(unknown, partial(_with_consumers, known)))
@@ -151,11 +153,12 @@ async def with_states(
 
 
 async def _reconciled(
-    nodes: Mapping[str, NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline
+    nodes: Mapping[str, NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline, *, adds: bool
 ) -> dict[str, NodeFiles]:
     """Check once more for the directories on which the listing of a store and the log of the meta group disagree.
 
-    The log was read later. Streams may have been created, deleted or scaled in between.
+    The log was read later. Streams may have been created, deleted or scaled in between. Only with ``adds`` the log
+    has the configurations that new directories need.
     """
     metas = [meta for node in nodes.values() if (meta := _meta(node)) is not None and meta.assignments is not None]
     assigned = max(metas, key=lambda each: each.index).assignments or () if metas else ()
@@ -167,7 +170,7 @@ async def _reconciled(
             return node
         held, peer = {(each.account, each.name): each for each in listed.value}, peer_id(name.value)
         own = {(each.account, each.stream): each for each in assigned if each.storage == "file" and peer in each.peers}
-        doubtful = sorted(held.keys() ^ own.keys())[:_MOST_STREAMS]
+        doubtful = sorted(held.keys() ^ own.keys() if adds else held.keys() - own.keys())[:_MOST_STREAMS]
         if not doubtful:
             return node
         await asyncio.sleep(_APPLIED_WITHIN)
