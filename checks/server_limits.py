@@ -193,23 +193,26 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
         yield Gap(None, _NOT_HERE)
     for name, seen in sorted(values.items()):
         waits, node = seen.value, cluster.node(name)
+        evidence = []
         if waits.waiting:
-            detail = "Single reads or writes take seconds. A restart does not help."
             expected = f"no thread that waits longer than {waits.seconds:g} s"
-            evidence = EvidenceEntry(name, seen.where, expected, f"{waits.waiting} of {waits.threads} threads")
-        elif waits.percent >= least_percent and node is not None and not node.loading:
-            detail = f"It waited {waits.percent:.0f} % of the last minute. A restart does not help."
-            evidence = EvidenceEntry(
-                name, "io.pressure of its cgroup", f"less than {least_percent:g} %", f"{waits.percent:.0f} %"
-            )
-        else:
+            evidence.append(EvidenceEntry(name, seen.where, expected, f"{waits.waiting} of {waits.threads} threads"))
+        if waits.percent >= least_percent and node is not None and not node.loading:
+            expected = f"less than {least_percent:g} %"
+            evidence.append(EvidenceEntry(name, "io.pressure of its cgroup", expected, f"{waits.percent:.0f} %"))
+        if not evidence:
             continue
+        detail = (
+            "Single reads or writes take seconds. A restart does not help."
+            if waits.waiting
+            else f"It waited {waits.percent:.0f} % of the last minute. A restart does not help."
+        )
         yield Finding(
             title=f"The server of {name} waits for its disk",
             detail=detail,
             subject=Subject("node", name),
             nodes=(name,),
-            evidence=(evidence,),
+            evidence=tuple(evidence),
             remedies=(
                 Remedy(
                     f"Check the disk of {name} for errors, a lost network volume or a used-up quota",

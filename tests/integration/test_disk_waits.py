@@ -200,7 +200,8 @@ def test_sv007_fault_on_a_disk_that_delays_each_write(slow_disk: SlowDisk, origi
         group.rmdir()
     (finding,) = done.findings("SV007")
     assert (finding["nodes"], finding["severity"]) == (["node2"], "warning")
-    assert finding["evidence"][0]["where"] == "io.pressure of its cgroup"
+    # on a busy machine, one thread can also wait for seconds
+    assert "io.pressure of its cgroup" in [each["where"] for each in finding["evidence"]]
 
 
 def wait_for_pressure(group: Path, percent: int) -> None:
