@@ -29,7 +29,9 @@ _RESERVED = 245 * 2**20  # of 256 MB
 _VIEW = "KV_ext_view"
 # Left alone a mirror takes up to 40 s to find its origin; what is silent for longer has none.
 _MIRROR_OLD = 46.0
-_TRIES = 3
+_TRIES = 8
+"""An election decides whether copies stay different, and about half of the attempts fail."""
+
 _LASTS = 5.0
 """Seconds in which servers synchronise a replica, if they do."""
 
