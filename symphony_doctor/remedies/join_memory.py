@@ -28,6 +28,7 @@ from symphony_doctor.remedies.join_requests import (
     ask_jetstream,
 )
 from symphony_doctor.remedies.stream_backup import back_up, last_sequence, restore
+from symphony_doctor.safety.scaling import version_numbers
 
 _HELD: Final = "_symphony_doctor.held"
 _PLACEHOLDER: Final = "_symphony_doctor.placeholder"
@@ -81,7 +82,7 @@ def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
     """Say why a stream cannot be carried into a ``cluster``, or out of one if that is empty."""
     if server.is_clustered and not server.leader:
         return "a server without a quorum cannot back it up"
-    if not server.is_at_least(*_BACKS_UP_MEMORY):
+    if version_numbers(server.version) < _BACKS_UP_MEMORY:
         return f"NATS {server.version} cannot back it up"
     placement = stream.config.get("placement") or {}
     wanted = {tag.lower() for tag in placement.get("tags") or () if not tag.startswith("!")}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -17,7 +16,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, upstreams
+from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable, upstreams
 
 _PAGE: Final = 256
 _ALL: Final = 2**31 - 1
@@ -59,8 +58,8 @@ class ConsumerRecord(Struct, frozen=True):
 
     @property
     def is_durable(self) -> bool:
-        """Tell whether it stays without a client. Servers make those of mirrors and sources by themselves."""
-        return bool(self.config.get("durable_name")) and not self.config.get("sourcing")
+        """Tell whether it stays without a client."""
+        return is_durable(self.config)
 
     @property
     def is_kept(self) -> bool:
@@ -134,10 +133,6 @@ class ServerState(Struct, frozen=True):
     size: int
     is_clustered: bool
     tags: tuple[str, ...] = ()
-
-    def is_at_least(self, major: int, minor: int) -> bool:
-        """Tell whether its version is this one or a later one."""
-        return tuple(map(int, re.findall(r"[0-9]+", self.version)[:2])) >= (major, minor)
 
 
 async def read_state(system: Client, server: str) -> ServerState | None:
@@ -272,10 +267,10 @@ async def _ask_server(
             await system.publish(f"$SYS.REQ.SERVER.PING.{endpoint}", body, reply=inbox)
             async with asyncio.timeout(seconds):
                 # before 2.12, each server responds whose name contains this one
-                while (answer := json.loads((await answers.next_msg(timeout=seconds)).data))["server"][
-                    "name"
-                ] != server:
-                    pass
+                while True:
+                    answer = json.loads((await answers.next_msg(timeout=seconds)).data)
+                    if answer["server"]["name"] == server:
+                        break
         finally:
             await answers.unsubscribe()
         return answer["data"] if isinstance(answer.get("data"), dict) else None

@@ -339,7 +339,7 @@ class Site:
             for key in keys:
                 await self.logins.remove_key(system, account, key, servers)
             del self.record.keys[account]
-            self.file.save(self.record)
+            self.save()
 
     # --- streams in memory -------------------------------------------------------------------------------------------
 

@@ -111,7 +111,7 @@ class Join:
     async def _keep_streams(self, node: PlannedNode) -> None:
         """Move aside what clients created on a node since an earlier attempt: the new state does not have it."""
         if await read_metafiles(node.shell, node.after.store, is_running=False):
-            kept = await _unused(node, self.site.kept_storage(node.after))
+            kept = f"{await _unused(node, self.site.kept_storage(node.after))}/jetstream"
             await node.shell.move_aside(f"{node.after.store}/jetstream", kept)
             self.site.tell(f"{node.name}: its streams are kept in {kept}")
 
@@ -170,7 +170,7 @@ class Join:
         site, primary = self.site, self.site.primary
         store = f"{primary.before.store}/jetstream"
         # the primary may have run since an earlier copy
-        saved = (await _unused(primary, site.kept_storage(primary.before))).removesuffix("/jetstream")
+        saved = await _unused(primary, site.kept_storage(primary.before))
         if await primary.shell.exists(store):
             site.tell(f"Copying the storage of {primary.name} to {saved}")
             await primary.shell.copy(store, f"{saved}/jetstream")
@@ -179,14 +179,14 @@ class Join:
 
     async def _start_cluster(self) -> None:
         """Start all nodes, and see that their meta group knows the streams."""
-        site, carried = self.site, set(self.record.carried)
+        site = self.site
         await site.start((site.primary,))
         async with site.system() as system:
             # the others wait for the primary: without it they would be a cluster whose streams are all offline
             await site.streams(system, (site.primary.name,))
             await site.start(site.others)
             await site.members(system)
-            sample = [each for each in self.record.streams if each.is_file and each.key not in carried][:_SAMPLE]
+            sample = [each for each in self.record.streams if each.is_file][:_SAMPLE]
             known = []
 
             async def work(client: Client, own: Iterable[StreamRecord]) -> None:
@@ -300,10 +300,10 @@ class Join:
 
 
 async def _unused(node: PlannedNode, storage: str) -> str:
-    """Return a place for the directory ``jetstream`` of a store that no earlier attempt has used."""
+    """Return a name for a kept storage directory that no earlier attempt has used."""
     while await node.shell.exists(f"{storage}/jetstream"):
         storage += "-again"
-    return f"{storage}/jetstream"
+    return storage
 
 
 async def _create_again(client: Client, streams: Iterable[StreamRecord]) -> None:

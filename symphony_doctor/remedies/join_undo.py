@@ -26,7 +26,7 @@ from symphony_doctor.remedies.join_replicas import (
 from symphony_doctor.remedies.join_requests import StreamRecord, ask_jetstream, read_state, read_streams
 from symphony_doctor.remedies.join_site import JoinFailed, Site, together, with_own_data
 from symphony_doctor.remedies.join_state import read_metafiles, restore_missing
-from symphony_doctor.remedies.ledger import Ledger, take_record
+from symphony_doctor.remedies.ledger import Ledger, read_full, take_record
 from symphony_doctor.safety.ledger import Record
 
 REMOVAL: Final = "To remove a node, follow docs/removing-a-node.md"
@@ -229,7 +229,7 @@ async def leave(site: Site) -> None:
                     await (create_consumers if each.is_file else create_again)(client, each)
             kept = [each for each in own if each.key in served]
             ledger = ledger_of(client, system, 1, site.tell)
-            before = Record(own[0].account, recorded(record, kept), (await take_record(ledger.account, "", ())).full)
+            before = Record(own[0].account, recorded(record, kept), await read_full(ledger.account, None))
             found = await compare_with_earlier(ledger, before, {each.name: 1 for each in kept})
             record.lost += [f"account {own[0].account}: {each.text}" for each in found]
 

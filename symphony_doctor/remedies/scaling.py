@@ -156,15 +156,6 @@ async def _resize(account: Requester, info: Info, mark: Mark, lowest: int | None
         await _release(account, stream, follows=has_origins)
 
 
-async def finish(account: Requester, stream: str) -> bool:
-    """Complete an interrupted scaling; tell whether there was one."""
-    info = await read_info(account, stream)
-    mark = mark_of(info["config"])
-    if mark is not None:
-        await scale(account, stream, mark.replicas, info=info)
-    return mark is not None
-
-
 async def read_info(account: Requester, stream: str, seconds: float = _ELECTION) -> Info:
     """Return STREAM.INFO from the stream's leader, and wait for one. Raises ``RepairFailed``."""
     answer: Info = {}

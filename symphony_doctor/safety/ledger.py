@@ -139,11 +139,11 @@ def stream_copy(info: Mapping[str, Any], consumers: Iterable[Mapping[str, Any]],
         leader=leader,
         members=members,
         silent=upstreams(info),
-        consumers=tuple(_consumer_copy(each, server) for each in consumers if _is_durable(each.get("config") or {})),
+        consumers=tuple(_consumer_copy(each, server) for each in consumers if is_durable(each.get("config") or {})),
     )
 
 
-def _is_durable(config: Mapping[str, Any]) -> bool:
+def is_durable(config: Mapping[str, Any]) -> bool:
     """Tell whether a consumer stays without a client. Servers make those of mirrors and sources by themselves."""
     is_internal = config.get("direct") or config.get("sourcing")
     return bool(config.get("durable_name")) and not is_internal

@@ -18,23 +18,24 @@ That does not hold for a consumer that is scaled together with its stream, until
 _NEARLY_FULL: Final = 0.8
 
 
-def _numbers(version: str) -> tuple[int, ...]:
+def version_numbers(version: str) -> tuple[int, ...]:
+    """Return the major and the minor number of a server version."""
     return tuple(int(each) for each in re.findall(r"[0-9]{1,6}", version)[:2])
 
 
 def is_staged(version: str) -> bool:
     """Tell whether a server version scales a stream first and its consumers later. An empty one is before 2.11."""
-    return _numbers(version) >= _STAGED
+    return version_numbers(version) >= _STAGED
 
 
 def needs_pins(version: str) -> bool:
     """Tell whether the consumers of a stream must get their replicas by requests of their own."""
-    return _GUARDED <= _numbers(version) < _STAGED
+    return _GUARDED <= version_numbers(version) < _STAGED
 
 
 def needs_hold(config: Mapping[str, Any], version: str) -> bool:
     """Tell whether new replicas would drop the messages that arrive before they have the consumers."""
-    return config.get("retention") == "interest" and _numbers(version) >= _GUARDED
+    return config.get("retention") == "interest" and version_numbers(version) >= _GUARDED
 
 
 def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, had: int, wanted: int) -> list[int]:
@@ -42,7 +43,7 @@ def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, ha
 
     Where empty replicas can vote, they must never be a majority: they would elect one of themselves.
     """
-    if _numbers(version) >= _GUARDED:
+    if version_numbers(version) >= _GUARDED:
         # the consumers of a work queue cannot be scaled apart from it
         is_exposed = needs_pins(version) and config.get("retention") == "workqueue" and state.get("consumer_count")
     else:
