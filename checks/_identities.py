@@ -132,12 +132,12 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tup
 def choice_of_data(cluster: Cluster, names: Iterable[str]) -> str:
     """Return the decision between nodes of several identities, with what each of them holds."""
     weights = {name: weight(cluster, (name,)) for name in names}
-    told = (
+    holdings = (
         f"{name} has {plural(streams, 'stream')}"
         + (f", and users wrote at least {plural(messages, 'message')}" if messages else "")
         for name, (_, streams, messages) in sorted(weights.items(), key=lambda item: item[1], reverse=True)
     )
-    return f"Decide whose data stays in the cluster: {'; '.join(told)}"
+    return f"Decide whose data stays in the cluster: {'; '.join(holdings)}"
 
 
 def source_of(cluster: Cluster, group: Iterable[str]) -> str:

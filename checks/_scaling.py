@@ -36,11 +36,11 @@ _OF_EVERY_BUCKET = {
     "deny_delete": "true",
     "allow_direct": "true",
 }
-"""What `nats kv edit` always writes: it makes the whole configuration anew (nats.go, prepareKeyValueConfig)."""
+"""Settings that `nats kv edit` always writes: it rebuilds the configuration (nats.go, prepareKeyValueConfig)."""
 
 _DEFAULTS = {"max_msgs_per_subject": "1", "max_bytes": "-1", "max_msg_size": "-1"}
 _KEPT = frozenset({*_DEFAULTS, "max_age", "description", "metadata", "placement", "republish", "compression"})
-"""What it keeps from version 0.3.2 on. Up to 0.2.2 it resets them all, which deletes the history."""
+"""Settings that it keeps from version 0.3.2 on. Up to 0.2.2 it resets them all, which deletes the history."""
 
 _ONLY_NEW_VERSIONS = "--no-mirror"
 """Changes nothing in a bucket that is not a mirror. Versions that reset settings do not know it, and stop."""

@@ -30,7 +30,7 @@ def with_stop_warnings(report: Report, cluster: Cluster) -> Report:
         lost = [each.words for each in risks if isinstance(each, OnlyCopy)]
         if len(lost) > _MOST:
             lost[_MOST:] = [f"{len(lost) - _MOST} more (see `symphony-doctor ok-to-stop`)"]
-        # without access to a server every remedy would have the same doubt: the report says once what it lacks
+        # without access to a server every remedy would have the same doubt: the report lists that only once
         doubts = (danger_words(each) for each in risks if isinstance(each, PossibleLoss) and each.node in answering)
         doubt = next(doubts, "")
         return f"This loses {join_names(lost)}" if lost else doubt[:1].upper() + doubt[1:], bool(lost)

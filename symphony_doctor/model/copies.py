@@ -40,8 +40,8 @@ _LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
 class Copy(Struct, frozen=True, gc=False):
     """The messages of a stream on one node; ``last_at`` is in Unix seconds.
 
-    ``messages`` is ``None`` where only the last message is known, from the disk. ``is_current`` tells that the server
-    is healthy, and leads the stream or is in sync by the word of its leader.
+    ``messages`` is ``None`` where only the last message is known, from the disk. With ``is_current`` the server
+    is healthy, and it leads the stream or its leader reports it as current.
     """
 
     node: str
@@ -107,9 +107,9 @@ class Conflict(Struct, frozen=True):
 
 
 class Cost(Struct, frozen=True):
-    """What it costs to give up some copies.
+    """The cost of giving up some copies.
 
-    ``unknown`` are the streams whose copies cannot be compared. ``is_choice`` tells that the copies that stay have
+    ``unknown`` are the streams whose copies cannot be compared. With ``is_choice`` the copies that stay have
     messages of their own, too, or may have.
     """
 

@@ -99,11 +99,11 @@ def _numbers(conflicts: Iterable[Conflict]) -> str:
     by_stream: dict[tuple[str, str], dict[str, None]] = {}
     # what Symphony creates by itself says least about a choice
     for each in sorted(conflicts, key=lambda each: each.stream.name in SYSTEM_BUCKETS):
-        told = by_stream.setdefault((each.stream.account, each.stream.name), {})
-        told[f"{each.discarded.numbers if each.discarded else 'an unknown number of messages'} on {each.node}"] = None
+        copies = by_stream.setdefault((each.stream.account, each.stream.name), {})
+        copies[f"{each.discarded.numbers if each.discarded else 'an unknown number of messages'} on {each.node}"] = None
         if each.kept is not None:
-            told[f"{each.kept.numbers} on {each.kept.node}"] = None
-    sentences = [f"{name} has {join_names(told)}" for (_, name), told in [*by_stream.items()][:_MOST_NAMED]]
+            copies[f"{each.kept.numbers} on {each.kept.node}"] = None
+    sentences = [f"{name} has {join_names(copies)}" for (_, name), copies in [*by_stream.items()][:_MOST_NAMED]]
     if len(by_stream) > _MOST_NAMED:
         sentences.append(f"Other streams with such messages: {len(by_stream) - _MOST_NAMED}")
     return ". ".join(sentences)

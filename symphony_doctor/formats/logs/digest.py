@@ -263,7 +263,7 @@ class LogDigest:
         elif kind is None:
             self._mark(service, statement, at)
             if statement.said is LineKind.READY and (service.runs_alone or service.first_alone is not None):
-                # among the lines of several servers, those of one start cannot be told apart
+                # among the lines of several servers, those of one start cannot be identified
                 self._mark_alone(service, last_start(data, begin) if len(self._services) == 1 else None, at, where)
             if statement.said is LineKind.META_LEADER:
                 self._complain(service, (LogKind.META_LEADER, "", ""), at, line.message, where)

@@ -19,7 +19,7 @@ _OF_SIGNING: Final = frozenset({"iss", "iat", "jti"})
 
 
 class JwtChangeError(Exception):
-    """A JWT cannot be changed safely; the message says why."""
+    """A JWT cannot be changed safely; the message contains the reason."""
 
 
 def trusted_jwts(contents: Iterable[bytes], account: str, trusted: Collection[str]) -> Iterator[Jwt]:
