@@ -159,10 +159,12 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     if "instructions" not in parameters:
         return Refusal(parameters.get("refused", "the proposal has no instructions"))
     every = msgspec.json.decode(parameters["instructions"], type=tuple[Instruction, ...])
-    nodes = tuple(dict.fromkeys(name for each in every for name in (each.node, each.other) if name))
-    unknown = [name for name in nodes if cluster.node(name) is None]
+    unknown = [name for each in every for name in (each.node, each.other) if name and cluster.node(name) is None]
     if unknown:
         return Refusal(f"{unknown[0]} is not a node of the cluster")
+    # a node that is only copied from keeps running, also during an undo
+    changed = (each.other or each.node for each in every if each.kind is not Kind.RUN or each.arguments[0] != "cp")
+    nodes = tuple(dict.fromkeys(filter(None, changed)))
     running = [node.name for node in cluster.nodes if node.is_up]
     services = ((Operation(each.arguments[0]), each.node) for each in every if each.kind is Kind.SERVICE)
     lost = Holdings(cluster).lost_in_turn(services)

@@ -107,6 +107,18 @@ def test_a_procedure_is_carried_out_and_put_back_exactly(tmp_path: Path) -> None
     assert {path: text for path, text in nodes.files().items() if ".undone" not in path} == before
 
 
+@pytest.mark.parametrize(
+    "copy",
+    [
+        Command(("sudo", "cp", "-a", "storage", "../node2/storage"), "node1"),
+        Command(("tar", "-c", "storage"), "node1", pipe=("ssh", "node2", "tar", "-C", ".", "-x")),
+    ],
+)
+def test_a_node_that_is_only_copied_from_is_not_stopped_by_an_undo(copy: Command) -> None:
+    step = planned(*MOVE_STORE[:2], copy, *MOVE_STORE[3:])
+    assert (step.where, step["nodes"], step["running"]) == ("node2", "node2", "node2")
+
+
 @pytest.mark.parametrize("done", range(7))
 def test_a_procedure_that_is_killed_at_any_moment_is_put_back_exactly(
     done: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
