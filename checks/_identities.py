@@ -30,6 +30,7 @@ from ._commands import PREPARED_START, STOP, WAIT, copy_files, open_file
 from ._procedures import (
     accounts_of,
     aside,
+    copy_accounts,
     copy_store,
     discard,
     move_store_aside,
@@ -175,8 +176,8 @@ def _system_account(cluster: Cluster, name: str) -> str | None:
 def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str]) -> Remedy:
     """Give some nodes the identity of ``kept``, one node after the other; nothing that they hold is deleted.
 
-    ``accounts/`` is moved aside, or the discarded accounts would spread to all nodes. So is ``storage/``, unless it
-    belongs to the meta group that is kept. Streams that only the others have are backed up before and restored.
+    ``accounts/`` is replaced, or the discarded accounts would spread to all nodes. ``storage/`` is moved aside unless
+    it belongs to the meta group that is kept. Streams that only the others have are backed up before and restored.
     """
     source, targets = source_of(cluster, kept), tuple(others)
     unknown = has_unknown_data(cluster, (*kept, *targets))
@@ -248,6 +249,7 @@ def _replace(
         *(Command(("sudo", "mv", "-T", path_argument(old), path_argument(new))) for old, new in moved.items()),
         node=node.name,
     )
+    yield from copy_accounts(f"Copy the account JWTs of {source} to {node.name}", _node(cluster, source), node)
     yield from step(
         f"Copy the configuration of {source}. Set the uiport, server_name, ports and cluster block of {node.name}",
         copy_files(source, "."),

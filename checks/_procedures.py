@@ -162,6 +162,9 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, first
             )
             # a stream is on as many nodes as it has replicas: the source need not be one of them
             commands += _keep_streams(cluster, node, source)
+            if not held_streams(node) and _account_keys(node) < _account_keys(holder):
+                kept = aside(cluster, accounts_of(node)) if isinstance(node.account_files, Seen) else ""
+                commands += copy_accounts(f"2. Copy the account JWTs to {node.name}", holder, node, kept=kept)
         if isinstance(node.nats_config, Missing) and node.nats_config.is_absence:
             commands += _give_identity(node.name, source, number=2)
     commands += step(
@@ -175,6 +178,21 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, first
         tuple(commands),
         Risk.DISRUPTIVE,
     )
+
+
+def _account_keys(node: Node) -> set[str]:
+    return {each.account for each in node.account_files.value} if isinstance(node.account_files, Seen) else set()
+
+
+def copy_accounts(heading: str, source: Node, target: Node, *, kept: str = "") -> tuple[Command, ...]:
+    """Return the commands that give a stopped node the account JWTs of another; its own are moved to ``kept``.
+
+    A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a lookup
+    that failed, so without the JWTs it can lack streams until its next start.
+    """
+    if not _account_keys(source):
+        return ()
+    return step(heading, *copy_directory(source, target, accounts_of(source), accounts_of(target), kept=kept))
 
 
 def aside(cluster: Cluster, path: str) -> str:
@@ -281,7 +299,7 @@ def copy_directory(source: Node, target: Node, here: str, there: str, *, kept: s
         yield Command(
             ("ssh", target.name),
             source.name,
-            withheld="copy the storage by hand, because this is not a valid host name",
+            withheld="copy the directory by hand, because this is not a valid host name",
         )
         return
     if on_one_machine(source, target):
@@ -291,7 +309,7 @@ def copy_directory(source: Node, target: Node, here: str, there: str, *, kept: s
         return
     if not _PLAIN.issuperset(there):
         yield Command(
-            ("ssh", there), source.name, withheld="copy the storage by hand, because this path has special characters"
+            ("ssh", there), source.name, withheld="copy the directory by hand, because this path has special characters"
         )
         return
     if kept:

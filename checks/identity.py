@@ -59,7 +59,7 @@ def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: a directory of another cluster was given to --node.
 
     By hand: keep the identity of the node that has the data. Stop each other node, move its accounts/ aside, copy
-    symphony.config and nats.config there, adjust the networking, and start it.
+    accounts/, symphony.config and nats.config there, adjust the networking, and start it.
 
     Verify: `symphony-doctor run` shows no ID001, and ROUTEZ of every server lists all others.
     """
@@ -149,9 +149,9 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: a directory of another cluster was given to --node.
 
     By hand: keep the identity of the node that has the data, even if most nodes have another identity. Stop each other
-    node, move its storage/ and accounts/ aside, copy symphony.config and nats.config there, adjust the networking, and
-    start it. Back up streams that only the other nodes have before, and restore them afterwards. With the node that has
-    the data as the first one, `symphony-doctor join` does all of this and keeps its streams.
+    node, move its storage/ and accounts/ aside, copy accounts/, symphony.config and nats.config there, adjust the
+    networking, and start it. Back up streams that only the other nodes have before, and restore them afterwards. With
+    the node that has the data as the first one, `symphony-doctor join` does all of this and keeps its streams.
 
     Verify: `symphony-doctor run` shows none of ID001 to ID004.
     """

@@ -285,6 +285,15 @@ def test_dl002_fault_two_machines_were_replaced(tree: Tree) -> None:
     assert not Prediction(cluster).forecast(Operation.START, ["node1"]).is_safe
 
 
+def test_dl002_copies_the_accounts_to_a_node_without_them(tree: Tree) -> None:
+    """With an empty resolver a server can lack the copied streams until its next start."""
+    for file in (tree.directory("node1") / "accounts").iterdir():
+        file.unlink()
+    (remedy,) = only("DL002", emptied(tree, "node1", "node2")).remedies
+    headings = {each.comment for each in remedy.commands if isinstance(each, Command)}
+    assert {each for each in headings if "JWTs" in each} == {"2. Copy the account JWTs to node1"}
+
+
 def test_dl002_fault_one_of_them_has_started(tree: Tree) -> None:
     """A server that has just started has a meta group without any entry: it is as empty as before."""
     shutil.rmtree(store(tree, "node1"))

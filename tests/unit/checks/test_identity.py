@@ -92,7 +92,9 @@ def test_id001_fault_copies_in_a_tie_from_the_node_with_the_most_data() -> None:
         cluster = wizard(cluster, node, letter, streams=streams)
     remedy = only("ID001", changed(cluster, "node5", operator=Missing(State.DENIED, "permission denied"))).remedies[0]
     assert remedy.title.startswith("Copy symphony.config and nats.config from node3 to node1 and node2,")
-    assert {each.node for each in remedy.commands if isinstance(each, Command)} == {"node1", "node2", None}
+    commands = [each for each in remedy.commands if isinstance(each, Command)]
+    assert {each.node for each in commands if "JWTs of node3" not in each.comment} == {"node1", "node2", None}
+    assert {each.node for each in commands if "JWTs of node3" in each.comment} == {"node3"}
 
 
 def test_identities_are_replaced_and_nothing_is_deleted() -> None:
@@ -111,6 +113,18 @@ def test_identities_are_replaced_and_nothing_is_deleted() -> None:
         assert [each.operation for each in commands if each.node == name and each.operation] == [
             Operation.STOP, Operation.REPLACE,
         ]  # fmt: skip
+
+
+def test_a_node_gets_the_accounts_before_it_starts_with_another_identity() -> None:
+    """With an empty resolver a server can lack streams until its next start."""
+    (remedy,) = only("ID004", wizard(healthy(), "node2", "X", streams=0)).remedies
+    commands = [each for each in remedy.commands if isinstance(each, Command)]
+    here, there = (node.account_files.where for node in healthy().nodes[:2])
+    moved = next(at for at, each in enumerate(commands) if "mv" in each.arguments and there in each.arguments)
+    copied = next(at for at, each in enumerate(commands) if each.node == "node1" and here in each.arguments)
+    started = next(at for at, each in enumerate(commands) if each.operation is Operation.REPLACE)
+    assert there in (*commands[copied].arguments, *commands[copied].pipe)
+    assert moved < copied < started
 
 
 @pytest.mark.parametrize("has_started", [True, False])
