@@ -46,10 +46,21 @@ _NO_CONSUMER: Final = 10014
 
 
 class NamedLoss(Struct, frozen=True):
-    """Something that a change destroys. It needs a confirmation of ``name``, the stream."""
+    """Something that a change destroys. It needs a confirmation of ``name``: a stream of ``account``, or a node."""
 
     name: str
     sentence: str
+    account: str = ""
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """Return account and name."""
+        return self.account, self.name
+
+    @property
+    def text(self) -> str:
+        """Return the sentence with the account: several can have a stream of this name."""
+        return f"{self.sentence} (account {self.account})" if self.account else self.sentence
 
 
 def volatile(streams: Collection[StreamRecord]) -> list[StreamRecord]:
@@ -97,20 +108,21 @@ def restart_losses(streams: Collection[StreamRecord], server: ServerState, clust
         # a work queue can be empty at this moment, and have messages at the next
         if each.last and (why := obstacle(each, server, cluster)):
             positions = " and the positions of its consumers" if _positions(each) else ""
-            yield NamedLoss(
-                each.name, f"Stream {each.name} is in memory, and {why}. It loses {each.messages:,} messages{positions}"
-            )
+            sentence = f"Stream {each.name} is in memory, and {why}. It loses {each.messages:,} messages{positions}"
+            yield NamedLoss(each.name, sentence, each.account)
         elif server.is_clustered and _positions(each):
             # stream_backup.go, consumerStateFromInfo: a cluster saves only the acknowledgement floor
             yield NamedLoss(
                 each.name,
                 f"Stream {each.name} is in memory. Its consumers deliver again what they acknowledged out of order",
+                each.account,
             )
     for each in streams:
         names = [it.name for it in each.consumers if it.is_durable and not it.is_kept and it.delivered]
         if each.is_file and names:
             what = f"Consumer {names[0]} has its" if len(names) == 1 else f"Consumers {', '.join(names)} have their"
-            yield NamedLoss(each.name, f"{what} position in memory. Stream {each.name} delivers its messages again")
+            sentence = f"{what} position in memory. Stream {each.name} delivers its messages again"
+            yield NamedLoss(each.name, sentence, each.account)
 
 
 def placeholder(stream: StreamRecord) -> dict[str, Any]:

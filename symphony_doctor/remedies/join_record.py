@@ -9,7 +9,8 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable
 from enum import StrEnum
 from pathlib import Path
 
@@ -87,8 +88,8 @@ class JoinRecord(Struct):
     """temporary signing keys that are in JWTs, by account"""
     saved: str = ""
     """the copy of the primary's storage"""
-    confirmed: tuple[str, ...] = ()
-    """streams whose loss, or that of their consumers' positions, was confirmed"""
+    confirmed: tuple[tuple[str, str], ...] = ()
+    """account and name of the streams whose loss, or that of their consumers' positions, was shown and confirmed"""
     carried: tuple[tuple[str, str], ...] = ()
     """account and name of the streams in memory that come back from their backups"""
     refilled: tuple[tuple[str, str], ...] = ()
@@ -137,7 +138,13 @@ class RecordFile:
             # some records of version 1 have one name there, or an empty text
             if isinstance(name := stored.get("replaced"), str):
                 stored["replaced"] = [name] if name else []
-            record = msgspec.convert(stored, JoinRecord)
+            # earlier records have names without accounts there
+            names = stored.get("confirmed")
+            if isinstance(names, list) and all(isinstance(each, str) for each in names):
+                record = msgspec.convert({**stored, "confirmed": ()}, JoinRecord)
+                record.confirmed = _unambiguous(names, record.streams)
+            else:
+                record = msgspec.convert(stored, JoinRecord)
         except NOT_JSON:
             raise InputError(f"{self.path} is not a join record") from None
         if record.version > VERSION:
@@ -160,6 +167,12 @@ class RecordFile:
         except OSError as error:
             why = (error.strerror or "unknown error").lower()
             raise JournalError(f"cannot write the join record {self.path}: {why}. The join stopped") from None
+
+
+def _unambiguous(names: Collection[str], streams: Collection[StreamRecord]) -> tuple[tuple[str, str], ...]:
+    """Return the streams with these names that only one account has. Of the others it is unknown which was meant."""
+    counts = Counter(each.name for each in streams)
+    return tuple(each.key for each in streams if each.name in names and counts[each.name] == 1)
 
 
 def unfinished(record: JoinRecord | None, places: Iterable[str]) -> bool:

@@ -56,7 +56,7 @@ def recorded(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[Strea
     found = []
     for each in streams:
         is_carried = each.key in record.carried
-        if each.name not in record.confirmed and (each.is_file or is_carried or record.grows):
+        if each.key not in record.confirmed and (each.is_file or is_carried or record.grows):
             copy = each.as_copy()
             # a restored stream is a new one to its server
             consumers = tuple(replace(it, created="") for it in copy.consumers)
@@ -173,7 +173,7 @@ def vanished(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:
     return [
         f"account {each.account}: stream {each.name} is missing, unless a client deleted it"
         for each in record.streams
-        if each.is_file and each.key not in now and each.name not in record.confirmed
+        if each.is_file and each.key not in now and each.key not in record.confirmed
     ]
 
 

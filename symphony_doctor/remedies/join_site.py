@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -96,10 +96,20 @@ async def find_endpoint(client: str, access: JoinAccess) -> tuple[Endpoint, str]
 
 
 class Site:
-    """What the steps of a join and of its undo work with. ``nodes`` begin with the primary."""
+    """What the steps of a join and of its undo work with. ``nodes`` begin with the primary.
+
+    ``confirmed`` are the names that confirm a loss which shows only now: a join that continues has no plan.
+    """
 
     def __init__(
-        self, nodes: Sequence[PlannedNode], record: JoinRecord, file: RecordFile, access: JoinAccess | None, tell: Tell
+        self,
+        nodes: Sequence[PlannedNode],
+        record: JoinRecord,
+        file: RecordFile,
+        access: JoinAccess | None,
+        tell: Tell,
+        *,
+        confirmed: Collection[str] = (),
     ) -> None:
         self.nodes = tuple(nodes)
         self.primary = self.nodes[0]
@@ -108,6 +118,7 @@ class Site:
         self.file = file
         self._access = access
         self.tell = tell
+        self._confirmed = confirmed
         self._runs: dict[str, bool] = {}
         self._endpoint = Endpoint(self.primary.client)
         self.server_name = self.primary.name
@@ -350,8 +361,11 @@ class Site:
         """
         state, streams = await self.state(system), self.record.streams
         for loss in restart_losses(streams, state, cluster):
-            if loss.name not in self.record.confirmed:
-                raise JoinFailed(f"{loss.sentence}. To confirm that, use {confirmation(loss.name)}")
+            if loss.key not in self.record.confirmed:
+                if loss.name not in self._confirmed:
+                    raise JoinFailed(f"{loss.text}. To confirm that, use {confirmation(loss.name)}")
+                self.tell(f"WARNING: {loss.text}.")
+                self.record.confirmed += (loss.key,)
         carried = [each for each in volatile(streams) if not obstacle(each, state, cluster)]
         self.record.carried, self.record.is_held = tuple(each.key for each in carried), bool(carried)
         self.save()

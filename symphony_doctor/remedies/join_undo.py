@@ -48,7 +48,11 @@ async def losses_of_undo(site: Site) -> list[NamedLoss]:
     return [
         *restart_losses(streams, state, ""),
         *(
-            NamedLoss(each.name, f"Stream {each.name} can skip messages that its sources receive during the undo")
+            NamedLoss(
+                each.name,
+                f"Stream {each.name} can skip messages that its sources receive during the undo",
+                each.account,
+            )
             for each in streams
             if each.config.get("sources") and each.config["num_replicas"] > 1
         ),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from pathlib import Path
 
@@ -87,8 +87,8 @@ async def join(request: JoinRequest, known: Secrets, tell: Tell, agrees: Agrees)
         if request.mode is not Mode.JOIN or request.access is None:
             raise UsageError(f"a join of these nodes is not complete ({record.phase}). Run it again to continue it")
         tell(f"Continuing the join at: {record.phase}")
-        record.confirmed += request.confirmed
-        site = Site(await _planned_again(request, record), record, file, request.access, tell)
+        nodes = await _planned_again(request, record)
+        site = Site(nodes, record, file, request.access, tell, confirmed=request.confirmed)
         return await _carry_out(request, site, known)
     if record is not None and _is_done(record, request):
         request = replace(request, replaced=())  # these nodes are replaced already
@@ -134,10 +134,12 @@ async def _begin(request: JoinRequest, file: RecordFile, known: Secrets, tell: T
     return await _carry_out(request, site, known)
 
 
-def _are_confirmed(losses: Iterable[NamedLoss], request: JoinRequest, site: Site, agrees: Agrees) -> bool:
-    """Ask for each stream that loses something, and record the names."""
-    names = {each.name: each.sentence for each in losses}
-    site.record.confirmed = tuple(names)
+def _are_confirmed(losses: Sequence[NamedLoss], request: JoinRequest, site: Site, agrees: Agrees) -> bool:
+    """Ask once for each name that loses something, and record the streams that do."""
+    names: dict[str, str] = {}
+    for each in losses:
+        names[each.name] = f"{names[each.name]}. {each.text}" if each.name in names else each.text
+    site.record.confirmed = tuple(dict.fromkeys(each.key for each in losses if each.account))
     lacking = [name for name, text in names.items() if name not in request.confirmed and not agrees(text, name)]
     if lacking:
         site.tell(f"To confirm the loss, use {' '.join(map(confirmation, lacking))}")
@@ -239,7 +241,7 @@ def _must_have_all(site: Site, change: str) -> None:
 
 def _summary(site: Site) -> Iterable[str]:
     record = site.record
-    streams = [each for each in with_own_data(record.streams) if each.name not in record.confirmed]
+    streams = [each for each in with_own_data(record.streams) if each.key not in record.confirmed]
     messages = sum(each.messages for each in streams)
     consumers = sum(each.is_durable for stream in streams for each in stream.consumers)
     yield from wrapped(
@@ -247,7 +249,8 @@ def _summary(site: Site) -> Iterable[str]:
         f"of {len(streams)} streams were compared. They had {messages:,} messages and {consumers} consumers before."
     )
     if record.confirmed:
-        yield from wrapped(f"As confirmed, these streams lost messages or positions: {', '.join(record.confirmed)}")
+        names = ", ".join(f"{name} (account {account})" for account, name in record.confirmed)
+        yield from wrapped(f"As confirmed, these streams lost messages or positions: {names}")
     if record.saved:
         yield from wrapped(
             f"A copy of the old storage stays on {site.primary.name} until you remove it: {record.saved}"

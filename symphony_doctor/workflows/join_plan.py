@@ -122,7 +122,7 @@ def _lost_with_nodes(cluster: Cluster, replaced: Sequence[str]) -> Iterator[Name
         if isinstance(each, PossibleLoss):
             yield NamedLoss(each.node, f"It is unknown whether {each.node} had the only copy of a stream or a consumer")
         else:
-            yield NamedLoss(each.stream, f"Replacing {', '.join(replaced)} loses {each.words}")
+            yield NamedLoss(each.stream, f"Replacing {', '.join(replaced)} loses {each.words}", each.account)
 
 
 async def _future_room(

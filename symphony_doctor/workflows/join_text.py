@@ -107,7 +107,7 @@ def _memory_lines(plan: JoinPlan) -> Iterator[str]:
 def loss_lines(losses: Iterable[NamedLoss]) -> Iterator[str]:
     """Yield a warning for each loss."""
     for each in losses:
-        yield from wrapped(f"WARNING: {each.sentence}.")
+        yield from wrapped(f"WARNING: {each.text}.")
 
 
 def some(names: Sequence[str]) -> str:
