@@ -111,7 +111,7 @@ async def plan_join(
     held = {name: count for name, count in held.items() if count}
     losses = [*_lost_with_nodes(cluster, replaced)]
     losses += [] if state.leader else restart_losses(streams, state, nodes[0].network.cluster_name)
-    room = await _future_room(cluster, nodes, streams, grows=bool(state.leader))
+    room = await _future_room(cluster, nodes, streams, state)
     limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
     return JoinPlan(nodes, bool(state.leader), state, streams, held, size, inherits, tuple(losses), limited)
 
@@ -126,10 +126,10 @@ def _lost_with_nodes(cluster: Cluster, replaced: Sequence[str]) -> Iterator[Name
 
 
 async def _future_room(
-    cluster: Cluster, nodes: Sequence[PlannedNode], streams: Sequence[StreamRecord], *, grows: bool
+    cluster: Cluster, nodes: Sequence[PlannedNode], streams: Sequence[StreamRecord], primary: ServerState
 ) -> Room:
     """Return the room of the cluster once all nodes run, before any stream gets replicas."""
-    now = Room.of_cluster(cluster)
+    now, grows = Room.of_cluster(cluster), bool(primary.leader)
     names = {each.name for each in nodes if each.is_member}
     uses = [
         StreamUse.from_api(
@@ -147,9 +147,12 @@ async def _future_room(
             _, free = await node.shell.space(node.after.store)
             total = await node.shell.run("awk '/^MemTotal:/ {print $2}' /proc/meminfo || :", what="read its memory")
             memory = int(total) * 1024 if total.strip().isdigit() else None
-            holds = uses if node.is_member else ()
+            # the version of a new node is unknown until it runs
+            holds, version = (uses, primary.version) if node.is_member else ([], "")
             rooms.append(
-                NodeRoom.configured(node.name, node.after.config, free_disk=free, system_memory=memory, holds=holds)
+                NodeRoom.configured(
+                    node.name, node.after.config, free_disk=free, system_memory=memory, version=version, holds=holds
+                )
             )
     return Room.of(rooms, now.accounts.values(), uses)
 

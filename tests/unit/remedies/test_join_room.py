@@ -1,0 +1,46 @@
+"""The room that the plan of a join expects is the one that the servers will report."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from symphony_doctor.model.identity import Tier
+from symphony_doctor.remedies.join_requests import ServerState, StreamRecord
+from symphony_doctor.safety.preflight import AccountRoom, Room
+from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.workflows import join_plan
+
+from .test_join_record import planned_nodes
+
+MB = 2**20
+
+
+@pytest.mark.parametrize(("version", "limited"), [("2.10.26", {"SMALL", "LARGE"}), ("2.12.8", {"LARGE"})])
+def test_the_plan_counts_reservations_as_the_version_of_the_server_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, limited: set[str]
+) -> None:
+    """Before 2.12, a server multiplies max_bytes of every stream by the replicas of the changed one."""
+    state = ServerState("node1", "ID", "", version, "", (), frozenset(), 0, is_clustered=False)
+    streams = tuple(
+        StreamRecord("A", name, {"name": name, "num_replicas": 1, "max_bytes": size}, 0, 0, 0)
+        for name, size in (("SMALL", MB), ("LARGE", 40 * MB))
+    )
+    room = Room.of((), [AccountRoom("A", "alice", (Tier(0, 0, 100 * MB, -1, -1),))], ())
+
+    async def primary(*_: object) -> object:
+        return state, None, streams
+
+    async def nothing(*_: object) -> int:
+        return 0
+
+    monkeypatch.setattr(join_plan, "_primary", primary)
+    for name in ("_look", "_must_be_adoptable", "_must_have_space"):
+        monkeypatch.setattr(join_plan, name, nothing)
+    monkeypatch.setattr(join_plan, "refilled", lambda _: ())
+    monkeypatch.setattr(Room, "of_cluster", lambda _: room)
+    shells = [each.shell for each in planned_nodes(tmp_path)]
+    plan = asyncio.run(join_plan.plan_join(shells, {}, object(), Secrets(bytes(16))))  # type: ignore[arg-type]
+    assert {name for _, name in plan.limited} == limited
