@@ -345,11 +345,18 @@ class Site:
         await together(one(account, own) for account, own in by_account.items())
 
     async def remove_keys(self, system: Client, servers: int) -> None:
-        """Remove the temporary signing keys from all accounts."""
+        """Remove the temporary signing keys from all accounts. The record keeps those that may be left."""
         for account, keys in list(self.record.keys.items()):
-            for key in keys:
-                await self.logins.remove_key(system, account, key, servers)
-            del self.record.keys[account]
+            for key in tuple(keys):
+                if await self.logins.remove_key(system, account, key, servers):
+                    keys.remove(key)
+                else:
+                    self.tell(
+                        f"WARNING: account {account} may still have the temporary signing key {key}: not every server "
+                        "returned its JWT. The next join removes it."
+                    )
+            if not keys:
+                del self.record.keys[account]
             self.save()
 
     # --- streams in memory -------------------------------------------------------------------------------------------

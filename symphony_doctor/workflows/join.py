@@ -92,7 +92,7 @@ async def join(request: JoinRequest, known: Secrets, tell: Tell, agrees: Agrees)
         return await _carry_out(request, site, known)
     if record is not None and _is_done(record, request):
         request = replace(request, replaced=())  # these nodes are replaced already
-    return await _begin(request, file, known, tell, agrees)
+    return await _begin(request, record, file, known, tell, agrees)
 
 
 def _is_done(record: JoinRecord, request: JoinRequest) -> bool:
@@ -101,8 +101,10 @@ def _is_done(record: JoinRecord, request: JoinRequest) -> bool:
     return is_same and record.phase is Phase.COMPLETE and bool(record.kept)
 
 
-async def _begin(request: JoinRequest, file: RecordFile, known: Secrets, tell: Tell, agrees: Agrees) -> int:
-    """Plan a new join, and do as much of it as is wanted."""
+async def _begin(
+    request: JoinRequest, last: JoinRecord | None, file: RecordFile, known: Secrets, tell: Tell, agrees: Agrees
+) -> int:
+    """Plan a new join, and do as much of it as is wanted. It takes over the keys that the ``last`` one has left."""
     plan = await plan_join(request.shells, request.addresses, request.access, known, request.replaced)
     for line in plan_lines(plan, request.mark):
         tell(line)
@@ -111,12 +113,18 @@ async def _begin(request: JoinRequest, file: RecordFile, known: Secrets, tell: T
     record.replaced, record.inherits = request.replaced, plan.inherits
     record.refilled = tuple(each.key for each in plan.streams if each.refills)
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
+    record.keys = last.keys if last is not None else {}
     site = Site(plan.nodes, record, file, request.access, tell)
     if request.mode is Mode.DRY_RUN:
         _tell_files(plan, tell)
         return int(request.access is not None and not plan.is_complete and await _is_blocked(site))
     if plan.is_complete:
-        tell("These nodes are one cluster already, and all streams have their replicas. Nothing was changed.")
+        done = "These nodes are one cluster already, and all streams have their replicas."
+        if last is not None and last.keys and request.mode is Mode.JOIN:
+            tell(f"{done} Removing the temporary signing keys of the last join.")
+            await _remove_keys(Site(plan.nodes, last, file, request.access, tell))
+        else:
+            tell(f"{done} Nothing was changed.")
         return 0
     if request.mode is Mode.CONFIG_ONLY:
         return await _write_only(plan, Join(site, _room(request, site, known)), agrees)
@@ -132,6 +140,12 @@ async def _begin(request: JoinRequest, file: RecordFile, known: Secrets, tell: T
     await site.enter_accounts()
     site.complete(Phase.RECORDED)
     return await _carry_out(request, site, known)
+
+
+async def _remove_keys(site: Site) -> None:
+    with locked([site.file.folder]):
+        async with site.system() as system:
+            await site.remove_keys(system, len(site.nodes))
 
 
 def _are_confirmed(losses: Sequence[NamedLoss], request: JoinRequest, site: Site, agrees: Agrees) -> bool:

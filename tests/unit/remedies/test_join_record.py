@@ -163,3 +163,24 @@ def test_a_record_with_names_alone_opens(tmp_path: Path, streams: tuple[StreamRe
     read = file.load()
     assert read is not None
     assert is_compared(read, _ON_DISK) is not is_exempt
+
+
+def test_a_key_stays_in_the_record_until_its_removal_is_confirmed(joining: Joining) -> None:
+    joining.was_at(Phase.REPLICATED, A=["GONE", "LEFT"], B=["GONE"])
+    joining.removable = {"GONE"}
+    assert joining.run().keys == {"A": ["LEFT"]}
+    assert "may still have the temporary signing key LEFT" in joining.lines[-1]
+
+
+@pytest.mark.parametrize("is_complete", [False, True])
+def test_the_next_join_removes_a_key_that_was_left(
+    joining: Joining, monkeypatch: pytest.MonkeyPatch, *, is_complete: bool
+) -> None:
+    monkeypatch.setattr(JoinPlan, "is_complete", is_complete)
+    joining.was_at(Phase.COMPLETE, A=["LEFT"])
+    assert joining.run().keys == {"A": ["LEFT"]}
+    joining.removable = {"LEFT"}
+    record = joining.run()
+    assert record.keys == {}
+    # an undo needs the record of the join that made the cluster
+    assert record.mark == ("0" if is_complete else "1")
