@@ -123,7 +123,6 @@ class ServerState(Struct, frozen=True):
 
     name: str
     id: str
-    started: str
     version: str
     leader: str
     peers: tuple[str, ...]
@@ -146,7 +145,6 @@ async def read_state(system: Client, server: str) -> ServerState | None:
     return ServerState(
         name=varz["server_name"],
         id=varz["server_id"],
-        started=varz["start"],
         version=varz.get("version", ""),
         leader=meta.get("leader", ""),
         peers=tuple(each["name"] for each in replicas if each.get("current") and not each.get("offline")),

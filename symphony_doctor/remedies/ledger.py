@@ -1,6 +1,6 @@
 """The requests of the ledger: record the streams of an account, and compare every replica with that record later.
 
-    before = await take_record(Connection(client), key, server="node1")  # also on a server that runs alone
+    before = await take_record(Connection(client), key, ["ORDERS"])
     stored = msgspec.to_builtins(before)  # JSON; msgspec.convert(stored, Record) reads it
     ...
     ledger = Ledger(Connection(client), Servers(Connection(system, 10, 10), count=3))
@@ -78,29 +78,20 @@ class Servers(Struct, frozen=True):
 
 
 async def take_record(
-    account: Requester,
-    key: str,
-    streams: Iterable[str] | None = None,
-    *,
-    server: str = "",
-    servers: Servers | None = None,
+    account: Requester, key: str, streams: Iterable[str], *, servers: Servers | None = None
 ) -> Record:
-    """Record some streams of the account with this public key, by default all. Raises ``RepairFailed``.
+    """Record some streams of the account with this public key. Raises ``RepairFailed``.
 
-    ``server`` is the name of a server that runs alone. With ``servers``, those that are full already are noted.
+    With ``servers``, those that are full already are noted.
     """
     turns = asyncio.Semaphore(scaling.AT_ONCE)
 
-    async def one(stream: str | dict[str, Any]) -> StreamCopy:
+    async def one(stream: str) -> StreamCopy:
         async with turns:
-            info = await scaling.read_info(account, stream) if isinstance(stream, str) else stream
-            return await record_stream(account, info, server)
+            return await record_stream(account, await scaling.read_info(account, stream))
 
-    wanted: Iterable[str | dict[str, Any]] = (
-        await scaling.list_all(account, "$JS.API.STREAM.LIST", "streams") if streams is None else streams
-    )
     copies = []
-    for each in await asyncio.gather(*map(one, wanted), return_exceptions=True):
+    for each in await asyncio.gather(*map(one, streams), return_exceptions=True):
         if isinstance(each, BaseException):
             raise each
         copies.append(each)

@@ -66,15 +66,10 @@ _NO_PLACEMENT: Final = "!jetstream"
 
 
 class Change(Struct, frozen=True):
-    """A stream, and the replicas that it shall have. A stream that is not in the room is new, and has no ``nodes``.
-
-    ``is_created_again`` is for a stream that is registered with a meta group: its own nodes must pass the placement,
-    which counts its ``max_bytes`` a second time.
-    """
+    """A stream, and the replicas that it shall have. A stream that is not in the room is new, and has no ``nodes``."""
 
     stream: StreamUse
     replicas: int
-    is_created_again: bool = False
 
 
 class Shortage(StrEnum):
@@ -284,11 +279,8 @@ class _Judge:
         stream = change.stream
         holders = [each for each in self._room.nodes if each.name in stream.nodes]
         needs: list[Need] = []
-        for node in holders:
-            if change.is_created_again:
-                needs += filter(None, [_mismatch(stream, node) or self._reservation(stream, node, twice=True)])
-            if stream.replicas == 1:
-                needs += filter(None, [self._asset_need(change, node)])
+        if stream.replicas == 1:
+            needs += filter(None, (self._asset_need(change, node) for node in holders))
         missing = change.replicas - len(stream.nodes)
         if missing <= 0:
             return [], needs
@@ -309,12 +301,10 @@ class _Judge:
                 needs += filter(None, [need])
         return nodes, needs
 
-    def _reservation(self, stream: StreamUse, node: NodeRoom, *, twice: bool = False) -> Need | None:
+    def _reservation(self, stream: StreamUse, node: NodeRoom) -> Need | None:
         limit = _space(stream, node).limit
-        if not stream.max_bytes or limit == UNLIMITED:
+        if not stream.max_bytes or limit is None or limit == UNLIMITED:
             return None
-        if limit is None:
-            return _unknown_room(stream, node) if twice else None
         taken = max(self._now[node.name, None, stream.is_file, each] for each in (_Measure.STORED, _Measure.RESERVED))
         if taken + stream.max_bytes <= limit:
             return None

@@ -162,11 +162,10 @@ def test_the_server_avoids_a_small_node_only_for_max_bytes() -> None:
     assert judge(stream(size=2 * MB, max_bytes=5 * MB), nodes=small)[0].fits
 
 
-def test_creating_a_stream_again_counts_its_reservation_twice() -> None:
+def test_a_stream_that_keeps_its_nodes_needs_no_second_reservation() -> None:
     held = stream(max_bytes=6 * MB)
     room = Room.of([node("n1", 10 * MB, MB, 6 * MB)], [AccountRoom("A", "alice", (FREE,))], [held])
     assert preflight(room, [Change(held, 1)])[0].fits
-    assert preflight(room, [Change(held, 1, is_created_again=True)])[0].needs[0].needed == 12 * MB
 
 
 def test_a_stream_is_read_from_the_api() -> None:
