@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
 NAME = "symphony-doctor"
 ROOT = Path(__file__).parents[1]
-LINUX = ROOT / "packaging" / "linux"
 
 
 class Release:
@@ -67,7 +66,7 @@ class Release:
             root = self._target / f"root-{DOCKER_NAMES[architecture]}.tar"
             write_root(program, architecture, root)
             (self._target / f"{NAME}-{self.version}-{architecture}.cdx.json").write_text(self._contents(architecture))
-        shutil.copy(ROOT / "packaging" / "container" / "Dockerfile", self._target)
+        shutil.copy(self._source / "packaging" / "container" / "Dockerfile", self._target)
         changelog = (self._source / "CHANGELOG.md").read_text()
         (self._target / "RELEASE_NOTES.md").write_text(changes(self.version, changelog))
         files = sorted(self._target.iterdir())
@@ -77,7 +76,7 @@ class Release:
 
     def _packages(self, program: Path, architecture: str) -> None:
         """Write the Debian and the RPM package."""
-        contents = self._work / architecture
+        contents, recipe = self._work / architecture, self._source / "packaging" / "linux"
         (contents / "man").mkdir(parents=True)
         shutil.copy(program, contents / NAME)
         for page in (self._source / "docs" / "man").glob("*.1"):
@@ -86,16 +85,18 @@ class Release:
             (contents / f"completion.{shell}").write_text(_completion(shell))
         for unit in (self._source / "docs" / "systemd").iterdir():
             (contents / unit.name).write_text(unit.read_text().replace("/opt/symphony-doctor/bin/", "/usr/bin/"))
-        shutil.copy(LINUX / "default", contents)
+        shutil.copy(recipe / "default", contents)
         shutil.copy(self._source / "LICENSE", contents)
         environment = {
             "ARCHITECTURE": DOCKER_NAMES[architecture], "VERSION": self.version, "SOURCE_DATE_EPOCH": self._time
         }  # fmt: skip
         for each in (*contents.rglob("*"), contents):
+            # nfpm takes the modes as they are, whatever the umask of the build was
+            each.chmod(0o755 if each.is_dir() else 0o644)
             os.utime(each, (int(self._time), int(self._time)))
         for kind in ("deb", "rpm"):
             _run(
-                "nfpm", "package", "--config", LINUX / "nfpm.yaml", "--packager", kind, "--target", self._target,
+                "nfpm", "package", "--config", recipe / "nfpm.yaml", "--packager", kind, "--target", self._target,
                 cwd=contents, environment=environment,
             )  # fmt: skip
 

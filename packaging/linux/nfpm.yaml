@@ -17,6 +17,8 @@ contents:
   - {src: symphony-doctor.timer, dst: /usr/lib/systemd/system/symphony-doctor.timer}
   - {src: LICENSE, dst: /usr/share/doc/symphony-doctor/copyright}
   - {src: default, dst: /etc/default/symphony-doctor, type: config|noreplace}
+rpm:
+  buildhost: localhost # not the name of the machine, so that the same commit gives the same bytes
 overrides:
   deb:
     depends: ["libc6 (>= 2.28)"]
