@@ -35,7 +35,7 @@ jobs:
           cache-environment: false
       - run: go install github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.47.0
       - run: python -m pip install 'pip>=25.1'
-      - run: python -m pip install . --group release --group test
+      - run: python -m pip install '.[lab]' --group release --group test
       - run: PATH="$PATH:$(go env GOPATH)/bin" python tools/release.py dist --tag "$GITHUB_REF_NAME"
       - run: python -m pytest tests/packaging/test_executable.py
         env:
