@@ -8,7 +8,7 @@ import os
 import re
 import signal
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from itertools import islice
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 
 from symphony_doctor.lab.attempts import ATTEMPTS
 from symphony_doctor.lab.ports import RANGE_VARIABLE
+from tests.how_to import Documented
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # started in the background of a shell: every program of the tests would ignore Ctrl-C, too
@@ -71,6 +72,14 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
             terminalreporter.write_line(f"{report.nodeid}: {reason}")
 
 
+@pytest.fixture
+def documented(request: pytest.FixtureRequest) -> Iterator[Documented]:
+    """The commands of the documentation that this test must run: see how_to.py."""
+    commands, failed = Documented(request.node.nodeid), request.session.testsfailed
+    yield commands
+    assert not commands.left or request.session.testsfailed > failed, f"not run: {commands.left}"
+
+
 def pytest_collection_finish() -> None:
     """Keep what all tests share from being searched for garbage again and again: a sixth of the processor time."""
     gc.collect()
@@ -105,7 +114,7 @@ _SECONDS = {
     "test_faults_on_hosts": 900, "test_first_run": 150,
     "test_faults": 436, "test_docker": 243, "test_join": 240, "test_ssh": 191, "test_logs": 183,
     "test_fix_actions": 174, "test_more_faults": 129, "test_kubernetes": 330, "test_fix_refusals": 109,
-    "test_stores": 104, "test_removing_a_node": 80, "test_fix_meta": 77, "test_commands_work": 76,
+    "test_stores": 104, "test_removing_a_node": 110, "test_fix_meta": 77, "test_commands_work": 76,
     "test_next_start": 71, "test_hostile_names": 66, "test_data_loss": 64, "test_bad_servers": 58,
     "test_restart": 52, "test_replica_content": 39, "test_bundles": 39, "test_chaos": 37, "test_remedies": 37,
     "test_quiet_faults": 35, "test_deadlines": 35, "test_nats_cli": 34, "test_canaries": 32, "test_tls": 31,

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.documented import ROOT, block_lines, inline_lines
+from tests.documented import ROOT
+from tests.how_to import Documented
 
 from .lab import HostLab, lab_of_hosts
 
@@ -16,18 +17,8 @@ pytestmark = pytest.mark.cluster
 
 METRICS = "/var/lib/prometheus/node-exporter/symphony.prom"
 
-_DIAGNOSIS = re.compile(r"symphony-doctor (run|credentials)\b")
 _ASKS = re.compile(r"symphony-doctor (credentials|fix undo)\b")
-_BUNDLE = re.compile(r"symphony-bundle-\S+")
-_FRAME = re.compile(r"^(command_line +|(\S+ ){5}root )")
-"""What Nagios and cron have before a command."""
-
-
-def commands(page: str) -> list[str]:
-    """Return the commands of a page. The demo needs no cluster; tests/integration/test_demo.py runs it."""
-    found = (*block_lines(page), *filter(_DIAGNOSIS.search, inline_lines(page)))
-    lines = (_BUNDLE.sub("symphony-bundle-*.tar.gz", _FRAME.sub("", each)) for each in found)
-    return list(dict.fromkeys(each for each in lines if not each.endswith(" demo")))
+_STEP = re.compile(r"\b[0-9a-f]{6}-\d+\b")
 
 
 @pytest.fixture(scope="module")
@@ -42,16 +33,21 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostLab]:
             yield made
 
 
-@pytest.mark.parametrize(
-    ("page", "least"), [("README.md", 8), ("docs/monitoring.md", 4), ("docs/bundles.md", 5), ("docs/repairs.md", 7)]
-)
-def test_every_command_succeeds_on_a_healthy_cluster(lab: HostLab, page: str, least: int) -> None:
-    node1, every = lab["node1"], commands(page)
-    assert len(every) >= least
-    for command in every:
-        node1.write("/run/command", command)
-        if "fix undo" in command and page != "README.md":
-            continue  # there is nothing to undo: only the README changes the cluster before
+def test_every_command_succeeds_on_a_healthy_cluster(lab: HostLab, documented: Documented) -> None:
+    node1 = lab["node1"]
+    (sudoers,) = re.findall(r"^op ALL=.+$", (ROOT / "docs/ssh.md").read_text(), re.MULTILINE)
+    for machine in lab.machines.values():
+        machine.sh(
+            "echo 'op:*:1001:1001::/:/bin/sh' >> /etc/passwd; echo 'op:*:1::::::' >> /etc/shadow; "
+            f"echo '{sudoers}' >> /etc/sudoers"
+        )
+    for command in documented:
+        # the last step is one of ``credentials``, which the pages run before each undo
+        step = _STEP.findall(node1.doctor("fix log").out)[-1] if _STEP.search(command) else ""
+        node1.write("/run/command", _STEP.sub(step, command))
+        if command.endswith("ok-to-stop node2"):
+            # an undo has taken back the access to the system account
+            node1.sh("symphony-doctor credentials --yes; symphony-doctor run --wait 2m")
         if "--report saved.json" in command:
             node1.sh("symphony-doctor run --format json --output saved.json")
         if "--watch" in command:
@@ -63,15 +59,19 @@ def test_every_command_succeeds_on_a_healthy_cluster(lab: HostLab, page: str, le
             # at a terminal, where the plan is confirmed
             node1.sh("echo y | script --quiet --return --command 'sh /run/command' /dev/null")
         else:
-            node1.sh("sh /run/command")
+            # the inventory of ``init`` would apply to all later commands
+            node1.sh("sh /run/command; rm -f symphony-doctor.toml")
 
 
-def test_the_service_writes_the_metrics(lab: HostLab) -> None:
+def test_the_service_writes_the_metrics(lab: HostLab, documented: Documented) -> None:
     node1 = lab["node1"]
-    node1.write(
-        "/etc/systemd/system/symphony-doctor.service", (ROOT / "docs/systemd/symphony-doctor.service").read_text()
-    )
+    for unit in (ROOT / "docs/systemd").iterdir():
+        node1.write(f"docs/systemd/{unit.name}", unit.read_text())
     # the doctor of a test can be installed below /tmp
     node1.write("/etc/systemd/system/symphony-doctor.service.d/test.conf", "[Service]\nPrivateTmp=no\n")
-    done = node1.sh(f"rm -f {METRICS}; systemctl daemon-reload; systemctl start symphony-doctor; cat {METRICS}")
+    node1.sh(f"rm -f {METRICS}")
+    for command in documented:
+        node1.sh(command)
+    node1.sh("systemctl is-active symphony-doctor.timer; systemctl disable --now symphony-doctor.timer")
+    done = node1.sh(f"systemctl start symphony-doctor; cat {METRICS}")
     assert 'symphony_doctor_healthy{cluster="symphony-cluster"} 1' in done.out

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
+from tests.how_to import Documented
 
 from .containers import CAN_RUN, COMPOSE, WHY, Daemon, daemon, paste
 from .images import IMAGE
@@ -76,9 +77,12 @@ def test_the_verdict_is_that_of_the_directories(docker: Daemon, origin: Path, tm
     assert listing(tmp_path) == before
 
 
-def test_live_nodes_are_asked_at_their_addresses(docker: Daemon, start: Callable[..., Lab]) -> None:
+def test_live_nodes_are_asked_at_their_addresses(
+    docker: Daemon, start: Callable[..., Lab], documented: Documented, tmp_path: Path
+) -> None:
     lab = start()
-    urls = [hold(docker, node.directory, f"live-{node.name}", "--network=host") for node in lab.nodes]
+    urls = [hold(docker, node.directory, f"symphony-{at}", "--network=host") for at, node in enumerate(lab.nodes, 1)]
+    documented.run("docker://", tmp_path, more=("--timeout=30s",), environment=docker.environment)
     assert_seen_whole(lab, urls, docker.environment)
 
 

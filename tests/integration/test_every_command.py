@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
+from tests.how_to import Documented, name_directories
 
 from .conftest import Doctor
 from .program import doctor
@@ -39,6 +40,13 @@ def test_a_question_about_the_cluster(command: list[str], words: str, access: li
     done = doctor(*command, *access)
     assert done.status == 0, done.out + done.err
     assert words in done.out
+
+
+def test_the_commands_for_directories(lab: Lab, documented: Documented, tmp_path: Path) -> None:
+    name_directories(lab, tmp_path)
+    assert "3 nodes" in documented.run("--creds", tmp_path, more=("--timeout=30s",)).out
+    documented.run("--format sarif", tmp_path)
+    assert json.loads((tmp_path / "symphony.sarif").read_text())["version"] == "2.1.0"
 
 
 def test_diff(lab: Lab) -> None:

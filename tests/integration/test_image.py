@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor import __version__
 from symphony_doctor.lab.cluster import Lab
+from tests.how_to import Documented
 
 from .containers import CAN_RUN, WHY, daemon
 
@@ -23,7 +25,7 @@ pytestmark = [
 
 
 def test_the_image_diagnoses_a_cluster_without_privileges(
-    start: Callable[..., Lab], tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    start: Callable[..., Lab], documented: Documented, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     lab = start()
     credentials = tmp_path / "system.creds"
@@ -32,12 +34,14 @@ def test_the_image_diagnoses_a_cluster_without_privileges(
     servers = ",".join(node.client_url for node in lab.nodes)
     # the path of a socket is short
     with daemon(tmp_path_factory.mktemp("image") / "daemon", "--bridge=none") as docker:
-        docker.docker("build", "--build-arg", "TARGETARCH=amd64", "--tag", "symphony-doctor", RELEASE)
+        names, image = {"dist": Path(RELEASE).resolve(), "nats://node1:4222": servers}, f"symphony-doctor:{__version__}"
+        documented.run("docker build", tmp_path, names=names, environment=docker.environment)
+        assert "3 nodes" in documented.run("docker run", tmp_path, names=names, environment=docker.environment).out
         least = ("--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges", "--network=host")
         mount = f"{credentials}:/credentials/system.creds:ro"
         arguments = ("run", "--server", servers, "--creds", "/credentials/system.creds")
-        report = docker.docker("run", "--rm", *least, "--volume", mount, "symphony-doctor", *arguments)
-        user = docker.docker("inspect", "--format", "{{.Config.User}}", "symphony-doctor")
+        report = docker.docker("run", "--rm", *least, "--volume", mount, image, *arguments)
+        user = docker.docker("inspect", "--format", "{{.Config.User}}", image)
 
     assert "3 nodes, 34 streams" in report
     assert "No problem found" in report

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
@@ -13,18 +13,36 @@ import pytest
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
+from tests.how_to import Documented
 from tests.joining import clients, instance
 from tests.joining.instance import Instance
 from tests.remedies import contents
 
 from . import sshd
-from .program import doctor
+from .program import Done, doctor
 
 pytestmark = pytest.mark.cluster
 
 
+_ON_HOSTS = {"/opt/symphony": "node1", "ssh://node2/opt/symphony": "node2", "ssh://node3/opt/symphony": "node3"}
+
+
+async def _follow(
+    documented: Documented,
+    pattern: str,
+    one: Instance,
+    names: Mapping[str, object] | None = None,
+    environment: Mapping[str, str] | None = None,
+) -> Done:
+    """Run a join of the documentation in the folder of a lab, whose nodes are not services of systemd."""
+    more = (*one.lab_options(), "--yes")
+    return await asyncio.to_thread(
+        documented.run, pattern, one.lab.root, names=names, more=more, environment=environment
+    )
+
+
 @pytest.mark.skipif(sshd.SSHD is None, reason=sshd.WHY)
-def test_join_keeps_all_data_and_repairs_a_split_identity(tmp_path: Path) -> None:
+def test_join_keeps_all_data_and_repairs_a_split_identity(documented: Documented, tmp_path: Path) -> None:
     """node2 ran the setup wizard by itself (ID004), node3 is new and behind SSH. Join is killed once.
 
     Meanwhile Symphony creates its buckets on each node that runs, and a client publishes.
@@ -38,10 +56,10 @@ def test_join_keeps_all_data_and_repairs_a_split_identity(tmp_path: Path) -> Non
                 environment = {**os.environ, **host.environment}
                 async with clients.busy(one.lab, "alice") as work:
                     await asyncio.to_thread(one.start_and_kill, "Starting node2", *nodes, environment=environment)
-                    done = await asyncio.to_thread(one.join, *nodes, environment=environment)
-                assert done.returncode == 0, (done.stdout, done.stderr)
-                assert "Continuing the join" in done.stdout
-                assert "Healthy." in done.stdout
+                    names = {"n2 n1 n3": " ".join(nodes), "system-of-n2.creds": one.lab.system_credentials}
+                    done = await _follow(documented, "join", one, names, environment)
+                assert "Continuing the join" in done.out
+                assert "Healthy." in done.out
                 assert await one.complaints() == []
                 assert await clients.missing(one.lab, "alice", work) == set()
                 assert _temporary_keys(one, "node2") == []
@@ -98,15 +116,16 @@ def test_a_join_that_has_not_made_a_cluster_yet_can_be_undone(tmp_path: Path) ->
     asyncio.run(scenario())
 
 
-def test_a_finished_join_can_be_undone_with_all_that_is_new(tmp_path: Path) -> None:
+def test_a_finished_join_can_be_undone_with_all_that_is_new(documented: Documented, tmp_path: Path) -> None:
     """Streams that clients created since are on any node, with one replica or three."""
 
     async def scenario() -> None:
         async with instance.running(tmp_path / "lab", accounts=1) as one:
             instance.write_strangers(one.lab, "node2")
             configs = [(one.directory(each) / "nats.config").read_bytes() for each in ("node1", "node2")]
-            done = await asyncio.to_thread(one.join, "node1", "node2", "node3")
-            assert done.returncode == 0, (done.stdout, done.stderr)
+            await _follow(documented, "--dry-run", one, _ON_HOSTS)
+            assert not one.directory("node3").exists()
+            await _follow(documented, "--dry-run", one, {**_ON_HOSTS, "--dry-run": ""})
             one.reload()
             async with one.lab.client("alice") as client:
                 for number in range(6):
@@ -115,8 +134,7 @@ def test_a_finished_join_can_be_undone_with_all_that_is_new(tmp_path: Path) -> N
                     await contents.publish(client, name, 9)
                     await contents.acknowledge(client, name, 3)
             one.before = await contents.record(one.lab)
-            done = await asyncio.to_thread(one.join, "node1", "node2", "node3", options=("--undo", "--yes"))
-            assert done.returncode == 0, (done.stdout, done.stderr)
+            await _follow(documented, "--undo", one, _ON_HOSTS)
             assert [(one.directory(each) / "nats.config").read_bytes() for each in ("node1", "node2")] == configs
             assert not (one.directory("node3") / "nats.config").exists()
             assert not any((one.directory("node2") / "accounts").iterdir())
@@ -157,7 +175,30 @@ def test_a_node_that_was_just_added_can_be_taken_back(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_the_last_node_of_a_cluster_gets_new_nodes(tmp_path: Path) -> None:
+def test_a_node_is_replaced_and_two_are_added(documented: Documented, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        lab = await Lab.create(tmp_path / "lab", nodes=3, user_accounts=0, detached=True)
+        one = Instance(lab)
+        try:
+            one.before = await contents.record(lab)
+            await lab.stop_node("node3")
+            lab.state.nodes = [each for each in lab.state.nodes if each.address.name != "node3"]
+            lab.save()
+            await _follow(documented, "--replace", one)
+            # the name node3 is used up
+            assert (
+                "Healthy." in (await _follow(documented, "node5", one, {"node3 node4 node5": "node4 node5 node6"})).out
+            )
+            assert await one.complaints() == []
+            assert len(one.lab.nodes) == 5
+        finally:
+            one.reload()
+            await one.lab.stop()
+
+    asyncio.run(scenario())
+
+
+def test_the_last_node_of_a_cluster_gets_new_nodes(documented: Documented, tmp_path: Path) -> None:
     """The disks of node2 and node3 are lost. Nothing happens until it is said that they are to be replaced."""
 
     async def scenario() -> None:
@@ -186,9 +227,7 @@ def test_the_last_node_of_a_cluster_gets_new_nodes(tmp_path: Path) -> None:
             refused = await asyncio.to_thread(one.join, *nodes, options=options)
             assert "its disk is not lost" in refused.stderr
             shutil.rmtree(one.directory("node4"))
-            done = await asyncio.to_thread(one.join, *nodes, options=options)
-            assert done.returncode == 0, (done.stdout, done.stderr)
-            assert "Healthy." in done.stdout
+            assert "Healthy." in (await _follow(documented, "join", one)).out
             assert await one.complaints() == []
             again = await asyncio.to_thread(one.join, *nodes, options=options)
             assert "Nothing was changed" in again.stdout, (again.stdout, again.stderr)

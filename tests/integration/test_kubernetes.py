@@ -16,6 +16,7 @@ import pytest
 
 from symphony_doctor.lab import certificates
 from symphony_doctor.lab.cluster import Lab
+from tests.how_to import Documented
 from tests.places.runtimes import Pods
 
 from .containers import paste
@@ -139,8 +140,12 @@ def run(kubernetes: Kubernetes, *arguments: str, environment: dict[str, str] | N
     )  # fmt: skip
 
 
-def test_nodes_are_found_and_asked_through_kubectl(kubernetes: Kubernetes, origin: Path) -> None:
-    done = run(kubernetes, "--creds", str(origin / "credentials" / "system.creds"))
+def test_nodes_are_found_and_asked_through_kubectl(
+    kubernetes: Kubernetes, origin: Path, documented: Documented, tmp_path: Path
+) -> None:
+    folder, environment = origin / "credentials", kubernetes.environment
+    documented.run(" fix ", folder, more=("--timeout=20s", f"--journal={tmp_path}/journal"), environment=environment)
+    done = documented.run(" run ", folder, more=("--timeout=20s", "--format=json"), environment=environment)
 
     # there is one machine
     assert done.codes == {"K8003"}
@@ -581,7 +586,9 @@ def with_claim(kubernetes: Kubernetes, node: Path, namespace: str, image: str, *
     )
 
 
-def test_a_pod_without_a_shell_is_read_through_a_debug_pod(kubernetes: Kubernetes, tmp_path: Path) -> None:
+def test_a_pod_without_a_shell_is_read_through_a_debug_pod(
+    kubernetes: Kubernetes, documented: Documented, tmp_path: Path
+) -> None:
     """Nothing changes on its volume. Its store is an emptyDir, which must be unknown, not empty."""
     lab = asyncio.run(Lab.create(tmp_path / "lab", nodes=1))
     asyncio.run(lab.stop())
@@ -592,9 +599,16 @@ def test_a_pod_without_a_shell_is_read_through_a_debug_pod(kubernetes: Kubernete
     (node / "private").touch(0o600)
     before, access = (node / "private").stat(), ("--kubernetes=bare", f"--creds={lab.system_credentials}")
 
+    def debug(pattern: str, status: int) -> Done:
+        names, more = {NAMESPACE: "bare", "busybox": IMAGE}, (access[1], "--format=json", "--timeout=20s")
+        return documented.run(
+            pattern, tmp_path, names=names, more=more, environment=kubernetes.environment, status=status
+        )
+
     assert "Use --debug-pods busybox" in run(kubernetes, *access).out
-    assert "with an image that has a shell" in run(kubernetes, *access, "--debug-pods").out
-    done = run(kubernetes, *access, f"--debug-pods={IMAGE}")
+    assert "with an image that has a shell" in debug("--debug-pods$", 3).out
+    # nothing listens on the UI port, which is an error
+    done = debug("busybox", 1)
 
     assert done.check("CF001")["status"] == "passed"
     assert done.report["summary"]["coverage"]["nats"] == ["node1"]

@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.how_to import Documented
+
 from .program import PROGRAM, doctor
 
 pytestmark = pytest.mark.cluster
@@ -66,6 +68,16 @@ def test_up_break_down(tmp_path: Path) -> None:
     assert (down.status, down.err) == (0, f"stopped the lab in {root}\n")
     wait_until_gone(root)
     assert not root.exists()
+
+
+def test_the_commands_for_a_lab_with_tls(documented: Documented, tmp_path: Path) -> None:
+    try:
+        diagnose, *_ = documented.run("lab up", tmp_path).out.splitlines()
+        documented.run("lab break", tmp_path)
+        found = doctor(*shlex.split(diagnose)[1:], "--format=json", "--timeout=30s", directory=tmp_path)
+        assert "RT007" in found.codes
+    finally:
+        doctor("lab", "down", directory=tmp_path)
 
 
 def test_a_directory_that_cannot_be_had(tmp_path: Path) -> None:

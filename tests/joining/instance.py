@@ -44,12 +44,16 @@ class Instance:
 
     def command(self, *nodes: str, options: tuple[str, ...] = ()) -> list[str]:
         """Return the command line that joins nodes of this lab."""
-        service = f"{PROGRAM} lab {{action}} {{directory}} --dir {self.lab.root}"
         return [
             *(str(PROGRAM), "join", *(each if "://" in each else self.place(self.directory(each)) for each in nodes)),
-            *("--creds", str(self.lab.system_credentials), "--temporary-keys", "--service", service),
-            *("--journal", str(self.lab.root / "journal"), *options),
+            *("--temporary-keys", *self.lab_options(), *options),
         ]
+
+    def lab_options(self) -> list[str]:
+        """Return the credentials, the service manager and the journal of this lab as options."""
+        service = f"{PROGRAM} lab {{action}} {{directory}} --dir {self.lab.root}"
+        journal = str(self.lab.root / "journal")
+        return ["--creds", str(self.lab.system_credentials), "--service", service, "--journal", journal]
 
     def join(
         self, *nodes: str, options: tuple[str, ...] = ("--yes",), environment: Mapping[str, str] | None = None

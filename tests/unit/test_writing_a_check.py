@@ -15,6 +15,7 @@ import pytest
 from symphony_doctor import api
 from symphony_doctor.engine import load, providers, run
 from symphony_doctor.testing import installed_checks
+from tests.how_to import Documented
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "writing-a-check.md"
 TEXT = DOCUMENT.read_text()
@@ -28,12 +29,12 @@ def block(name: str) -> str:
     return found[1]
 
 
-def follow(number: int, folder: Path, **environment: str) -> list[str]:
+def follow(documented: Documented, folder: Path, **environment: str) -> list[str]:
     """Run one block of commands in a folder, for a node in it, and return the output of each command."""
     (folder / "node1").mkdir()
     (folder / "node1" / "nats.config").write_text("server_name: node1\n")
     outputs = []
-    for line in re.findall(r"```sh\n(.*?)```", TEXT, re.DOTALL)[number].splitlines():
+    for line in documented:
         done = subprocess.run(
             ["/bin/sh", "-c", line.replace(".venv/bin/", "").replace("/opt/symphony", "node1 --offline")],
             cwd=folder,
@@ -49,16 +50,16 @@ def follow(number: int, folder: Path, **environment: str) -> list[str]:
     return outputs
 
 
-def test_the_commands_for_a_first_check(tmp_path: Path) -> None:
-    _, tests, report = follow(0, tmp_path)
+def test_the_commands_for_a_first_check(documented: Documented, tmp_path: Path) -> None:
+    _, tests, report = follow(documented, tmp_path)
     assert "3 passed" in tests
     assert "1 check passed" in report
 
 
-def test_the_commands_for_a_directory_of_checks(tmp_path: Path) -> None:
+def test_the_commands_for_a_directory_of_checks(documented: Documented, tmp_path: Path) -> None:
     (tmp_path / "rules").mkdir()
     (tmp_path / "rules" / "acme_rules.py").write_text(block("acme_rules.py"))
-    assert follow(2, tmp_path)[-1].startswith("ACME001 server-too-old")
+    assert follow(documented, tmp_path)[-1].startswith("ACME001 server-too-old")
 
 
 def test_the_codes_for_new_checks_are_free() -> None:
@@ -68,12 +69,12 @@ def test_the_codes_for_new_checks_are_free() -> None:
 
 
 @pytest.mark.thorough
-def test_the_commands_for_a_built_in_check(tmp_path: Path) -> None:
+def test_the_commands_for_a_built_in_check(documented: Documented, tmp_path: Path) -> None:
     clone = tmp_path / "clone"
     shutil.copytree(DOCUMENT.parents[1], clone, ignore=shutil.ignore_patterns(".git", ".venv", "*_cache", "dist"))
     # what an editable installation does
     (clone / "symphony_doctor" / "checks").symlink_to("../checks")
-    assert "3 passed" in follow(1, clone, PYTHONPATH=str(clone))[1]
+    assert "3 passed" in follow(documented, clone, PYTHONPATH=str(clone))[1]
 
 
 def test_the_template_is_short_and_imports_the_api_alone() -> None:
