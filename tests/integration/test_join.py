@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.formats.nats.jwt import decode
-from symphony_doctor.lab import buckets, control
+from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
 from tests.how_to import Documented
 from tests.joining import clients, instance
@@ -184,6 +184,7 @@ def test_a_node_is_replaced_and_two_are_added(documented: Documented, tmp_path: 
             await lab.stop_node("node3")
             lab.state.nodes = [each for each in lab.state.nodes if each.address.name != "node3"]
             lab.save()
+            await sample_data.wait_settled(lab, ("node1", "node2"))
             await _follow(documented, "--replace", one)
             # the name node3 is used up
             assert (

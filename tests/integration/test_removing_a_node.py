@@ -35,7 +35,7 @@ def test_the_steps_of_the_page_remove_a_node(start: Callable[..., Lab], document
     lab = start(nodes=4, detached=True, user_accounts=0)
     folder, as_json = name_directories(lab, tmp_path), ("--timeout=30s", "--format=json")
     context = {"NATS_URL": lab.urls("node1")[0], "NATS_CREDS": str(lab.system_credentials)}
-    everyone = common.addresses(lab)
+    everyone, rest = common.addresses(lab), ("node1", "node2", "node3")
 
     def service(action: str, node: str) -> None:
         stop, begin = (f"symphony-doctor lab {each} {node} --dir {lab.root}" for each in ("stop", "start"))
@@ -45,11 +45,12 @@ def test_the_steps_of_the_page_remove_a_node(start: Callable[..., Lab], document
     try:
         assert roots(documented.run("--node n4", folder, more=as_json).report) == ["QU003"]
         service("stop", "node4")
+        asyncio.run(sample_data.wait_settled(lab, rest))  # it can have been the meta leader
         documented.run("peer-remove", folder, environment=context)
-        for name in ("node1", "node2", "node3"):
+        for name in rest:
             listed = [each for each in everyone if each.name != name]
             common.edit_nats_config(lab, name, layout.routes(listed), layout.routes(listed[:-1]))
-        for name in ("node1", "node2", "node3"):
+        for name in rest:
             service("restart", name)
             assert roots(documented.run("--ignore", folder, more=as_json).report) == []
         assert roots(documented.run("--wait 2m$", folder, more=as_json).report) == []
