@@ -129,7 +129,7 @@ def _go_texts(nats_server: Path, go: Path) -> Iterator[str]:
 
 def _own_texts() -> Iterator[str]:
     """Yield every text of the doctor's modules but documentation, which names people in examples."""
-    for path in (*ROOT.glob("symphony_doctor/**/*.py"), *ROOT.glob("checks/*.py")):
+    for path in (*ROOT.glob("symphony_doctor/**/*.py"), *ROOT.glob("checks/**/*.py")):
         if {"lab", "testing"} & {*path.parts}:
             continue
         tree = ast.parse(path.read_text(encoding="utf-8"))

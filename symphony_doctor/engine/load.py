@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from symphony_doctor import api
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe_exception
-from symphony_doctor.engine.providers import Provider
+from symphony_doctor.engine.providers import GROUP, Provider
 from symphony_doctor.model.action import Action, RepairRefused
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.earlier_api import adapted_action
@@ -126,8 +126,16 @@ def _modules(provider: Provider, deadline: float) -> Iterator[ModuleType | LoadF
     yield root
     if isinstance(root, LoadFailure) or not hasattr(root, "__path__"):
         return
-    names = sorted(info.name for info in pkgutil.iter_modules(root.__path__) if not info.name.startswith("_"))
-    yield from _imported(provider, [f"{provider.module}.{name}" for name in names], deadline)
+    yield from _children(provider, root, deadline)
+
+
+def _children(provider: Provider, package: ModuleType, deadline: float) -> Iterator[ModuleType | LoadFailure]:
+    names = sorted(info.name for info in pkgutil.iter_modules(package.__path__) if not info.name.startswith("_"))
+    for child in _imported(provider, [f"{package.__name__}.{name}" for name in names], deadline):
+        yield child
+        # the folders of other providers can hold their tests
+        if provider.module == GROUP and not isinstance(child, LoadFailure) and hasattr(child, "__path__"):
+            yield from _children(provider, child, deadline)
 
 
 def _imported(provider: Provider, names: list[str], deadline: float) -> Iterator[ModuleType | LoadFailure]:

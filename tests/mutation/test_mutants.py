@@ -32,23 +32,23 @@ def test_every_mutant_is_one_change_and_leaves_the_tree_as_it_was() -> None:
 
 
 def test_rules_are_imported_as_part_of_the_package_and_tried_by_the_tests_that_name_their_codes() -> None:
-    quorum = ROOT / "checks" / "quorum.py"
-    assert name_of(quorum) == "symphony_doctor.checks.quorum"
+    quorum = ROOT / "checks" / "nodes" / "quorum.py"
+    assert name_of(quorum) == "symphony_doctor.checks.nodes.quorum"
     assert name_of(ROOT / "symphony_doctor" / "secrets" / "leaks.py") == "symphony_doctor.secrets.leaks"
     assert unit_tests_of(quorum)[0] == ROOT / "tests" / "unit" / "checks" / "test_quorum.py"
     assert ROOT / "tests" / "unit" / "checks" / "test_logs.py" not in unit_tests_of(quorum)
 
 
 def test_what_rules_share_is_tried_by_the_tests_of_these_rules() -> None:
-    tests = [path.stem for path in unit_tests_of(ROOT / "checks" / "_ongoing_complaints.py")]
+    tests = [path.stem for path in unit_tests_of(ROOT / "checks" / "common" / "ongoing_complaints.py")]
     assert "test_logs" in tests
     assert "test_quorum" not in tests
 
 
 def test_a_run_without_arguments_has_every_module_of_the_checks_and_tests_for_each() -> None:
     modules = modules_in(DIRECTORIES)
-    assert set((ROOT / "checks").glob("*.py")) - set(modules) == {ROOT / "checks" / "__init__.py"}
-    assert {path.parent for path in modules} == set(DIRECTORIES)
+    assert {path.name for path in set((ROOT / "checks").rglob("*.py")) - set(modules)} == {"__init__.py"}
+    assert all(any(path.is_relative_to(each) for path in modules) for each in DIRECTORIES)
     for path in modules:
         tests = unit_tests_of(path)
         assert tests, path

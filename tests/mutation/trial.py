@@ -68,7 +68,7 @@ def unit_tests_of(path: Path) -> tuple[Path, ...]:
         tests = sorted(test for test in (_UNIT / "bundles").glob("test_*.py") if every or test.stem != "test_codec")
         return (*tests, _UNIT / "assemble" / "test_several_bundles.py")
     codes = _codes(path)
-    namesake = f"test_{path.stem.lstrip('_')}"
+    namesake = f"test_{path.stem}"
     all_of_rules = sorted((_UNIT / "checks").glob("test_*.py"), key=lambda test: (test.stem != namesake, test))
     return tuple(test for test in all_of_rules if not codes or any(code in test.read_text() for code in codes))
 
@@ -76,9 +76,10 @@ def unit_tests_of(path: Path) -> tuple[Path, ...]:
 def _codes(path: Path) -> set[str]:
     """Return the codes of a module's rules; of one that rules share, those of all modules that import it."""
     codes = {first or second for first, second in _CODE.findall(path.read_text())}
-    if path.stem.startswith("_") and path.stem != "__init__":
-        for other in path.parent.glob("*.py"):
-            if f"from .{path.stem} import" in other.read_text():
+    if not codes:
+        for other in (ROOT / "checks").rglob("*.py"):
+            module = f".{path.stem}" if other.parent == path.parent else f"..{path.parent.name}.{path.stem}"
+            if f"from {module} import" in other.read_text():
                 codes |= _codes(other)
     return codes
 

@@ -87,7 +87,7 @@ def test_the_man_pages_go_where_man_looks_for_them(wheel: Path) -> None:
 
 def test_the_rules_are_inside_the_package_and_not_beside_it(wheel: Path) -> None:
     assert {name.partition("/")[0] for name in names(wheel)} == {"symphony_doctor"}
-    assert "symphony_doctor/checks/streams.py" in names(wheel)
+    assert "symphony_doctor/checks/streams/streams.py" in names(wheel)
 
 
 def test_the_metadata_says_what_is_needed(wheel: Path) -> None:

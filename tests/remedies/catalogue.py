@@ -57,11 +57,14 @@ class _Source:
     def __init__(self) -> None:
         self._references: dict[ast.AST, list[tuple[str, str, ast.AST]]] = {}
         self._built: dict[ast.AST, list[ast.AST]] = {}
-        trees = {path.stem: ast.parse(path.read_text()) for path in sorted(CHECKS.glob("*.py"))}
+        trees = {
+            ".".join(path.relative_to(CHECKS).with_suffix("").parts): ast.parse(path.read_text())
+            for path in sorted(CHECKS.rglob("*.py"))
+        }
         self.modules: dict[str, dict[str, ast.AST]] = {name: dict(_defined(tree)) for name, tree in trees.items()}
         self._imported: dict[str, dict[str, tuple[str, str]]] = {
             name: {
-                alias.asname or alias.name: (each.module, alias.name)
+                alias.asname or alias.name: (".".join((*name.split(".")[: -each.level], each.module)), alias.name)
                 for each in tree.body
                 if isinstance(each, ast.ImportFrom) and each.level and each.module
                 for alias in each.names

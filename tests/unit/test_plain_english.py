@@ -58,7 +58,7 @@ def explanations() -> Iterator[str]:
 
 def finding_texts() -> Iterator[str]:
     """Yield the texts of titles, details, evidence, remedies and reasons, as they stand in the code of the checks."""
-    for path in sorted((ROOT / "checks").glob("*.py")):
+    for path in sorted((ROOT / "checks").rglob("*.py")):
         yield from written_texts(ast.parse(path.read_text(encoding="utf-8")))
 
 

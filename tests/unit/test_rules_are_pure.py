@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-RULES = sorted((Path(__file__).parents[2] / "checks").glob("*.py"))
+RULES = sorted((Path(__file__).parents[2] / "checks").rglob("*.py"))
 PURE = {
     "__future__", "collections", "collections.abc", "datetime", "functools", "itertools", "math", "msgspec",
     "msgspec.structs", "re", "shlex", "typing",
@@ -34,7 +34,7 @@ def imported(parts: Iterable[ast.AST]) -> set[str]:
 
 
 def test_there_are_rules() -> None:
-    assert len(RULES) > 8
+    assert len(RULES) > 60
 
 
 @pytest.mark.parametrize("path", RULES, ids=lambda path: path.stem)

@@ -1,0 +1,110 @@
+"""Accounts without JetStream: what their claims grant."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Account,
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+    replicas_wanted,
+)
+
+from ..common.wording import DIVIDED, account_words
+from ..remedies.commands import option, push_commands
+
+
+@check(
+    "AC004",
+    name="account-no-jetstream",
+    severity=Severity.ERROR,
+    needs=(Kind.ACCOUNT_CLAIMS, Kind.SYSTEM_ACCOUNT),
+    explained_by=(*DIVIDED, Because("AC003", Same.ACCOUNT), Because("CF001", Same.NODES)),
+)
+def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The JWT of an account does not allow JetStream: its buckets cannot be created.
+
+    What it means: every JetStream request of its users fails with 'jetstream not enabled for account', err_code 10039.
+    Retries do not help. If the error is temporary, a JWT has not arrived yet (AC001).
+
+    How it is seen: the newest JWT of the account has neither memory nor disk storage, nor a tier with storage. If the
+    limits of an account depend on the number of replicas, one of them must match the number that this cluster needs.
+    The system account never has JetStream and is not checked, nor is a former one of the same name.
+
+    What else it could be: an account for messages only, without a Symphony user.
+
+    By hand: reissue the account's JWT with JetStream limits, and push it to all servers.
+
+    Verify: `nats account info` as that user shows JetStream limits.
+    """
+    claims, gaps = known(cluster, lambda node: node.account_claims)
+    yield from gaps
+    systems, gaps = known(cluster, lambda node: node.system_account)
+    yield from gaps
+    exempt = {seen.value for seen in systems.values()}
+    if not systems:
+        return
+    # the resolvers keep the JWT of a former system account, which had the same name
+    former = {account.name for account in cluster.accounts if account.key in exempt and account.name}
+    holders = {node: {account.key for account in seen.value} for node, seen in claims.items()}
+    wanted = replicas_wanted(cluster.size)
+    for account in cluster.accounts:
+        tiers = {tier.replicas for tier in account.token.tiers}
+        # tier 0 is for all streams
+        lacks_tier = bool(tiers) and not tiers & {0, wanted}
+        if account.key in exempt or account.name in former:
+            continue
+        if account.token.grants_jetstream is not False and not lacks_tier:
+            continue
+        nodes = tuple(sorted(node for node, keys in holders.items() if account.key in keys))
+        what = f"JetStream for streams with {wanted} replicas" if lacks_tier else "JetStream"
+        yield Finding(
+            title=f"Account {account_words(cluster, account.key)} does not allow {what}",
+            detail=f"New buckets with {wanted} replicas fail with err_code 10120. Retries do not help."
+            if lacks_tier
+            else "Every JetStream request of its users fails with err_code 10039. Retries do not help.",
+            subject=Subject("account", account.key),
+            nodes=nodes,
+            evidence=(
+                EvidenceEntry(
+                    nodes[0],
+                    account.where,
+                    f"a tier R{wanted} in the JWT" if lacks_tier else "JetStream limits in the JWT",
+                    ", ".join(f"R{each}" for each in sorted(tiers)) if lacks_tier else "no memory or disk storage",
+                ),
+            ),
+            remedies=(_grant(cluster, account, wanted if lacks_tier else 0),),
+            decision="Decide whether the account may use JetStream, and with which limits",
+        )
+
+
+def _grant(cluster: Cluster, account: Account, tier: int) -> Remedy:
+    """Issue a JWT with JetStream limits: with nsc, unless Symphony itself holds the operator's key."""
+    configs = [node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)]
+    if not configs or any(seed.kind == "operator" for config in configs for seed in config.seeds):
+        return Remedy(
+            f"Reissue the account's JWT with JetStream limits{f' for R{tier}' if tier else ''}, "
+            f"save it as {account.key}.jwt, and push it to all servers",
+            push_commands(f"{account.key}.jwt"),
+        )
+    name = account.name or account.key
+    limits = ("--js-mem-storage", "1G", "--js-disk-storage", "10G", *(("--js-tier", str(tier)) if tier else ()))
+    return Remedy(
+        "Add JetStream limits to the account on the host with the operator's keys, and push its JWT. Choose the limits",
+        (
+            Command(("nsc", "edit", "account", *option("--name", name), *limits)),
+            Command(("nsc", "push", *option("--account", name))),
+        ),
+    )

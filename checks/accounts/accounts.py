@@ -1,0 +1,497 @@
+"""Account JWTs: on every node, the same on every node, valid, and granting JetStream."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import cache
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    AccountFile,
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Flaw,
+    Gap,
+    Iterator,
+    Kind,
+    Mapping,
+    Missing,
+    OperatorIdentity,
+    Remedy,
+    Same,
+    Seen,
+    SettingChange,
+    Severity,
+    State,
+    Subject,
+    Token,
+    check,
+    held_streams,
+    known,
+    path_argument,
+)
+
+from ..common.ongoing_complaints import duration
+from ..common.trust import account_flaw, account_issuers, is_trusted, partly_listed_keys, retired_keys
+from ..common.wording import DIVIDED, account_words, listing, verb
+from ..remedies.commands import edit, option, push_account, push_commands
+from ..remedies.procedures import aside, parent
+
+_ACCOUNT_KEY = re.compile(r"A[A-Z2-7]{55}")
+
+
+@check(
+    "AC001",
+    name="account-jwt-missing",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.ACCOUNTS,),
+    explained_by=(
+        *DIVIDED,
+        Because("CF006", Same.NODES),
+        Because("CF004", Same.NODES),
+        Because("AC010", Same.NODES),
+        Because("JS017", Same.NODES),
+        Because("AC006", Same.NODES),
+        Because("DL002", Same.NODES),
+    ),
+)
+def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> Iterator[Finding | Gap]:
+    """The JWT of an account is missing on some nodes, or the JWT of the Symphony account on all nodes.
+
+    What it means: users of the account cannot log in through such a node. The node creates no replicas of its streams
+    ('jetstream not enabled for account', err_code 10039).
+
+    How it is seen: the file names in each node's resolver directory. Without files, the list that each resolver reports
+    (CLAIMS.LIST). All accounts in symphony.config must be included, and all that own a stream.
+
+    What else it could be: an account that was created less than the resolver's interval ago, 2 minutes by default. The
+    finding mentions this until spreading_seconds after the JWT was issued; use --wait 2m to check again. Servers delete
+    the file of an expired account; ID006 reports that.
+
+    By hand: push the newest valid JWT to all servers, first with an additional line end. A server compares a pushed JWT
+    with the last one that it wrote, not with its file. If the server was reloaded since its start, restart it, or it
+    does not fetch missing JWTs. If a node answers 'permission denied', make the user that runs Symphony the owner of
+    its accounts/ directory and all files in it.
+
+    Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` shows the account for every server.
+    """
+    values, gaps = known(cluster, lambda node: node.accounts)
+    yield from gaps
+    unread = [node.name for node in cluster.nodes if isinstance(node.accounts, Missing) and node.is_up]
+    # another node may have the JWT of an account with streams; where all nodes were read, AC005 reports it
+    owners = {stream.account for stream in cluster.streams if stream.assigned or stream.by_leader} if unread else ()
+    every = sorted(frozenset(owners).union(*(seen.value for seen in values.values())))
+    held = {node: seen.value for node, seen in values.items()}
+    where = {node: seen.where for node, seen in values.items()}
+    for node in cluster.nodes:
+        # without a resolver directory, or without nats.config, the node has no accounts
+        is_new = isinstance(node.nats_config, Missing) and node.nats_config.is_absence
+        if isinstance(node.accounts, Missing) and node.accounts.is_absence and not is_new:
+            held[node.name], where[node.name] = frozenset(), node.accounts.where
+    yield from _never_pushed(cluster, held, where)
+    if all(len(accounts) == len(every) for accounts in held.values()):
+        return  # every node has every account
+    paths = {account.key: account.where for account in cluster.accounts}
+    valid = _valid_files(cluster)
+    expired = {
+        each.key
+        for each in cluster.accounts
+        if (each.token.expires_at or cluster.observed_at + 1) <= cluster.observed_at
+    }
+    new = {
+        each.key for each in cluster.accounts if cluster.observed_at - (each.token.issued_at or 0) < spreading_seconds
+    }
+    refused = _refused_everywhere(cluster)
+    for account in every:
+        # no node needs a JWT that every node refuses: AC003 reports it
+        if account in refused:
+            continue
+        # a server deletes the file of an expired account (ID006), and takes no notice of other names
+        if account in expired or not _ACCOUNT_KEY.fullmatch(account):
+            continue
+        lacking = tuple(sorted(node for node, accounts in held.items() if account not in accounts))
+        if not lacking:
+            continue
+        holder, file = valid.get(account, (None, paths.get(account, "")))
+        push = push_account(file if "/" in file else f"accounts/{account}.jwt", account, holder)
+        if holder is None and where[lacking[0]].startswith("/"):
+            push = _push_from((sorted(held.keys() - lacking) or unread)[0], where[lacking[0]], account)
+        yield Finding(
+            title=f"The JWT of account {account_words(cluster, account)} is missing on {listing(lacking)}",
+            detail=(
+                f"Its users cannot log in through {listing(lacking)}, and its streams have no replicas there."
+                + (
+                    f" The JWT is new and may still propagate. Check again in {duration(spreading_seconds)}."
+                    if account in new
+                    else ""
+                )
+            ),
+            subject=Subject("account", account),
+            nodes=lacking,
+            evidence=tuple(
+                EvidenceEntry(node, where[node], f"{account}.jwt", "present" if account in held[node] else "missing")
+                for node in sorted(held)
+            ),
+            remedies=(push,),
+        )
+
+
+def _push_from(node: str, directory: str, account: str) -> Remedy:
+    """Push the JWT of a node whose files were not read: it has the same directory as a node that was."""
+    push = push_account(f"{directory}/{account}.jwt", account, node)
+    return replace(push, title=push.title.replace("JWT to", f"JWT on {node} to"))
+
+
+def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: Mapping[str, str]) -> Iterator[Finding]:
+    """Report accounts of symphony.config that no resolver has: nsc preloads the system account alone."""
+    if not any(held.values()) or len(held) < len(cluster.nodes):
+        return
+    known_accounts = frozenset[str]().union(*held.values())
+    named: dict[str, Token] = {}
+    for node in cluster.nodes:
+        operator = node.operator.value if isinstance(node.operator, Seen) else None
+        preloaded = {each.account for each in node.preload.value} if isinstance(node.preload, Seen) else set()
+        known_accounts |= preloaded
+        for located in node.symphony_config.value.tokens if isinstance(node.symphony_config, Seen) else ():
+            token = located.value
+            if token.kind == "account" and account_flaw(token, token.subject, operator) is None:
+                named[token.subject] = token
+    for key, token in sorted(named.items()):
+        if key in known_accounts:
+            continue
+        nodes = tuple(sorted(held))
+        yield Finding(
+            title=f"The JWT of account {token.name or key} in symphony.config is missing on all nodes",
+            detail="Symphony cannot log in to NATS or create its buckets.",
+            subject=Subject("account", key),
+            nodes=nodes,
+            evidence=tuple(EvidenceEntry(node, where[node], f"{key}.jwt", "missing") for node in nodes),
+            remedies=(
+                Remedy(
+                    "Push the account's JWT from the host with the operator's keys. Or add it to resolver_preload on "
+                    "each node",
+                    (Command(("nsc", "push", *option("--account", token.name or key))),),
+                ),
+            ),
+        )
+
+
+def _valid_files(cluster: Cluster) -> dict[str, tuple[str, str]]:
+    """Return node and file of the newest valid JWT of each account: a server accepts whatever is pushed to it."""
+    files, _ = _files(cluster)
+    found: dict[str, tuple[str, str]] = {}
+    for account, held in files.items():
+        valid = {
+            node: file.token.issued_at or 0
+            for node, (file, operator) in sorted(held.items())
+            if isinstance(file.token, Token) and account_flaw(file.token, account, operator) is None
+        }
+        if valid:
+            newest = max(valid, key=lambda node: valid[node])
+            found[account] = newest, _path(cluster, newest, account)
+    return found
+
+
+def _refused_everywhere(cluster: Cluster) -> frozenset[str]:
+    """Return the accounts whose JWTs are all invalid, as those of a discarded operator are."""
+    files, _ = _files(cluster)
+    return frozenset(
+        account
+        for account, held in files.items()
+        if all(account_flaw(file.token, account, operator) is not None for file, operator in held.values())
+    )
+
+
+@check(
+    "AC002",
+    name="account-jwt-differs",
+    severity=Severity.WARNING,
+    needs=(Kind.ACCOUNT_FILES, Kind.OPERATOR),
+    explained_by=DIVIDED,
+    compares=True,
+)
+def account_jwt_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The nodes hold different JWTs of one account.
+
+    What it means: the limits and permissions of the account depend on the node.
+
+    How it is seen: files with the same name differ between the resolver directories, and each contains a valid JWT. The
+    JWT with the latest issue time is the newest.
+
+    What else it could be: a change made less than the resolver's interval ago, 2 minutes by default.
+
+    By hand: copy the newer file over the older one, and push it to all servers. A push alone does not change the file
+    if the server has that JWT in memory. A server also accepts an older JWT in place of a newer one, so push the right
+    one.
+
+    Verify: `sha256sum accounts/KEY.jwt` is the same on every node.
+    """
+    files, gaps = _files(cluster)
+    yield from gaps
+    for account, held in sorted(files.items()):
+        if len({id(file.token) for file, _ in held.values()}) == 1:
+            continue  # nearly always
+        # nodes of different operators have nothing to compare: each holds what its own operator signed
+        by_operator: dict[frozenset[str], dict[str, Token]] = {}
+        for node, (file, operator) in held.items():
+            if isinstance(file.token, Token) and account_flaw(file.token, account, operator) is None:
+                trusted = frozenset(operator.keys if operator else ())
+                by_operator.setdefault(trusted, {})[node] = file.token
+        for tokens in by_operator.values():
+            if len({token.digest for token in tokens.values()}) > 1:
+                yield _differing(cluster, account, tokens, {node: _path(cluster, node, account) for node in tokens})
+
+
+def _version(token: Token) -> str:
+    issued = f"issued {datetime.fromtimestamp(token.issued_at, UTC):%Y-%m-%d %H:%M:%S} UTC" if token.issued_at else ""
+    return f"{issued or 'no issue time'}, digest {token.digest[:12]}"
+
+
+def _differing(cluster: Cluster, account: str, tokens: dict[str, Token], paths: dict[str, str]) -> Finding:
+    newest = max(tokens.values(), key=lambda token: (token.issued_at or 0, token.digest))
+    model = min(node for node, token in tokens.items() if token.digest == newest.digest)
+    odd = tuple(sorted(node for node, token in tokens.items() if token.digest != newest.digest))
+    tied = len({token.digest for token in tokens.values() if token.issued_at == newest.issued_at}) > 1
+    return Finding(
+        title=(
+            f"The JWT of account {account_words(cluster, account)} on {listing(odd)} differs from that on {model}"
+            if tied
+            else f"The JWT of account {account_words(cluster, account)} is outdated on {listing(odd)}"
+        ),
+        detail=(
+            "Both were issued in the same second. Find out which one is correct before you push it."
+            if tied
+            else f"{model} has a newer one. Limits and permissions may depend on the node."
+        ),
+        subject=Subject("account", account),
+        nodes=odd,
+        evidence=tuple(
+            EvidenceEntry(
+                node,
+                paths[node],
+                _version(newest),
+                _version(token),
+            )
+            for node, token in sorted(tokens.items())
+        ),
+        remedies=(push_account(paths[model], account, model),),
+    )
+
+
+@check(
+    "AC003",
+    name="account-jwt-invalid",
+    severity=Severity.ERROR,
+    needs=(Kind.ACCOUNT_FILES, Kind.OPERATOR),
+    explained_by=DIVIDED,
+)
+def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A file in a resolver directory is not a valid JWT of its account.
+
+    What it means: the node refuses that account: 'account validation failed'.
+
+    How it is seen: the doctor decodes every file. It checks kind and signature, compares the subject with the file
+    name, and the issuer with the operator's keys. A server stores a JWT of another operator without an error. A file
+    whose name is not the key of an account, such as a copy, is reported as info.
+
+    What else it could be: the machine crashed and left an empty or truncated file.
+
+    By hand: push the valid JWT of another node, first with an additional line end. A server compares a pushed JWT with
+    the last one that it wrote, not with its file.
+
+    Verify: `symphony-doctor run`, and a login of that user through that node.
+    """
+    files, gaps = _files(cluster)
+    yield from gaps
+    # AC009 reports them, once for each key
+    issuers = account_issuers(cluster)
+    of_retired_keys = {account for accounts in retired_keys(cluster).values() for account in accounts}
+    of_retired_keys |= {account for key in partly_listed_keys(cluster) for account in issuers[key]}
+    has_data = _data_test(cluster)
+    foreign = _foreign_accounts(cluster, issuers, has_data)
+    for issuer, accounts in foreign.items():
+        yield _of_another_operator(cluster, issuer, accounts)
+    of_retired_keys |= {account for accounts in foreign.values() for account in accounts}
+    for account, held in sorted(files.items()):
+        if account in of_retired_keys:
+            continue
+        # nearly always all nodes hold one JWT and trust one operator
+        alike = {(id(file.token), id(operator)): (file.token, operator) for file, operator in held.values()}
+        if not any(account_flaw(token, account, operator) for token, operator in alike.values()):
+            continue
+        flaws = {
+            node: flaw
+            for node, (file, operator) in held.items()
+            if (flaw := account_flaw(file.token, account, operator)) is not None
+        }
+        if not _ACCOUNT_KEY.fullmatch(account):
+            yield _stray(
+                cluster, account, tuple(_path(cluster, node, account) for node in sorted(held)), tuple(sorted(held))
+            )
+            continue
+        nodes = tuple(sorted(flaws))
+        good = [(_path(cluster, node, account), node) for node in sorted(held) if node not in flaws]
+        bad = [_path(cluster, node, account) for node in nodes]
+        yield Finding(
+            title=f"The JWT of account {account_words(cluster, account)} is not valid on {listing(nodes)}",
+            detail=f"On {nodes[0]} it {flaws[nodes[0]]}. {listing(nodes)} "
+            f"{verb(len(nodes), 'refuses', 'refuse')} the account.",
+            subject=Subject("account", account),
+            nodes=nodes,
+            evidence=tuple(
+                EvidenceEntry(
+                    node,
+                    _path(cluster, node, account),
+                    "a valid JWT of the account",
+                    flaws.get(node, f"valid, {file.size} bytes"),
+                )
+                for node, (file, _) in sorted(held.items())
+            ),
+            remedies=(push_account(good[0][0], account, good[0][1]),)
+            if good
+            else _without_valid(cluster, account, nodes, bad, has_data=has_data(account)),
+            severity=None if good or has_data(account) else Severity.WARNING,
+        )
+
+
+def _foreign_accounts(
+    cluster: Cluster, issuers: dict[str, set[str]], has_data: Callable[[str], bool]
+) -> dict[str, list[str]]:
+    """Return keys of other operators that signed several accounts, all of them without data here."""
+    operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
+    foreign = {
+        issuer: sorted(accounts)
+        for issuer, accounts in sorted(issuers.items())
+        if len(accounts) > 1 and operators and not any(is_trusted(issuer, operator) for operator in operators)
+    }
+    return {issuer: accounts for issuer, accounts in foreign.items() if not any(map(has_data, accounts))}
+
+
+def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> Finding:
+    """Report the accounts of another cluster together: they have one cause."""
+    held: dict[str, list[str]] = {}
+    keys = frozenset(accounts)
+    for node in cluster.nodes:
+        for file in node.account_files.value if isinstance(node.account_files, Seen) else ():
+            if file.account in keys:
+                held.setdefault(node.name, []).append(file.path(node.account_files.where))
+    nodes = tuple(held)
+    change = "set resolver.dir to a directory of this cluster alone"
+    own = edit("nats.config", nodes, change, setting=SettingChange("resolver.dir"))
+    return Finding(
+        title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} {len(accounts)} accounts of another operator",
+        detail="The nodes refuse them. Two clusters use one resolver directory, or the operator was replaced.",
+        subject=Subject("operator key", issuer),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(node, paths[0], "signed by this cluster's operator", f"signed by {issuer}")
+            for node, paths in held.items()
+        ),
+        remedies=(
+            replace(own, title=f"If another cluster uses the same directory: {own.title}"),
+            Remedy(
+                f"If no other cluster uses it, move these files aside on {listing(nodes)}. The accounts have no data",
+                _move_aside(cluster, held),
+            ),
+        ),
+        severity=Severity.WARNING,
+    )
+
+
+_MOST_MOVED = 50
+"""Files in one command: a report of thousands of accounts stays readable."""
+
+
+def _move_aside(cluster: Cluster, files: Mapping[str, list[str]]) -> tuple[Command, ...]:
+    """Return the commands that move files of resolver directories to a new one beside them, by node."""
+    commands = []
+    for node, paths in files.items():
+        kept = path_argument(aside(cluster, parent(paths[0])))
+        commands += [
+            Command(("sudo", "mkdir", "-p", kept), node),
+            Command(("sudo", "mv", *map(path_argument, paths[:_MOST_MOVED]), f"{kept}/"), node),
+        ]
+    return tuple(commands)
+
+
+def _data_test(cluster: Cluster) -> Callable[[str], bool]:
+    """Return the test whether streams of an account are known, or some node was not looked at."""
+    is_unknown = any(
+        not isinstance(node.stream_directories, Seen) and not node.stream_directories.is_absence
+        for node in cluster.nodes
+    )
+    owners = cache(lambda: {each.account for node in cluster.nodes for each in held_streams(node)})
+    return lambda account: is_unknown or account in owners()
+
+
+def _without_valid(
+    cluster: Cluster, account: str, nodes: tuple[str, ...], paths: list[str], *, has_data: bool
+) -> tuple[Remedy, ...]:
+    """Renew the JWT of an account with data. Move a JWT without data aside, such as one of a former operator."""
+    if has_data:
+        return (
+            Remedy(
+                f"Reissue the account's JWT with the operator of this cluster, save it as {account}.jwt, and push it",
+                push_commands(f"{account}.jwt"),
+            ),
+        )
+    return (
+        Remedy(
+            f"If the account is no longer needed, move its file aside on {listing(nodes)}. The account has no data",
+            _move_aside(cluster, {node: [path] for node, path in zip(nodes, paths, strict=True)}),
+        ),
+    )
+
+
+def _stray(cluster: Cluster, name: str, paths: tuple[str, ...], nodes: tuple[str, ...]) -> Finding:
+    """Report a file whose name is no account's key, such as a copy: no account depends on it."""
+    return Finding(
+        title=f"The resolver directory of {listing(nodes)} contains a stray file: {name}.jwt",
+        detail="The server treats every .jwt file as an account, and offers this one to the other servers.",
+        subject=Subject("file", f"{name}.jwt"),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(node, path, "a file named after an account's public key", name)
+            for node, path in zip(nodes, paths, strict=True)
+        ),
+        remedies=(
+            Remedy(
+                f"Move the file out of the resolver directory on {listing(nodes)}",
+                _move_aside(cluster, {node: [path] for node, path in zip(nodes, paths, strict=True)}),
+            ),
+        ),
+        severity=Severity.INFO,
+    )
+
+
+def _path(cluster: Cluster, node: str, account: str) -> str:
+    there = cluster.node(node)
+    return f"{there.account_files.where}/{account}.jwt" if there is not None else f"{account}.jwt"
+
+
+def _files(
+    cluster: Cluster,
+) -> tuple[dict[str, dict[str, tuple[AccountFile, OperatorIdentity | None]]], tuple[Gap, ...]]:
+    """Return every account file by account and node, with the operator that node trusts."""
+    values, gaps = known(cluster, lambda node: node.account_files)
+    operators, more = known(cluster, lambda node: node.operator)
+    files: dict[str, dict[str, tuple[AccountFile, OperatorIdentity | None]]] = {}
+    changing: list[Gap] = []
+    same: dict[OperatorIdentity | None, OperatorIdentity | None] = {}
+    for node, seen in values.items():
+        operator = operators[node].value if node in operators else None
+        operator = same.setdefault(operator, operator)
+        for file in seen.value:
+            if file.is_unread:
+                continue  # reported once, for the whole directory
+            if isinstance(file.token, Flaw) and file.token.reason == State.CONTRADICTORY.value:
+                changing.append(Gap(node, Missing(State.CONTRADICTORY, file.token.detail, file.path(seen.where))))
+                continue
+            files.setdefault(file.account, {})[node] = (file, operator)
+    return files, (*gaps, *more, *changing)

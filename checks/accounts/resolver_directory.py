@@ -1,0 +1,96 @@
+"""AC010: the directory in which a resolver keeps account JWTs."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogEvent,
+    LogKind,
+    Remedy,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+    path_argument,
+)
+
+from ..common.wording import plural
+from ..remedies.commands import edit
+
+
+@check("AC010", name="resolver-directory", severity=Severity.ERROR, needs=(Kind.LOG, Kind.ACCOUNTS))
+def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A server cannot store account JWTs in its resolver directory.
+
+    What it means: the server keeps its present accounts but does not store new ones. Users of a new account cannot log
+    in through this node. `nsc push` reports the error for this server alone.
+
+    How it is seen: the log names the file and the reason, such as 'permission denied', and the server still lacks that
+    account.
+
+    What else it could be: the directory was restored or edited as root, its file system is read-only, or the resolver
+    has as many accounts as resolver.limit allows ('jwt store is full').
+
+    By hand: make the user that runs Symphony the owner of the directory and all files in it. Or raise resolver.limit.
+
+    Verify: after the resolver's interval, 2 minutes by default, `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''`
+    shows the account for every server.
+    """
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    accounts, gaps = known(cluster, lambda node: node.accounts)
+    yield from gaps
+    every = frozenset[str]().union(*(seen.value for seen in accounts.values()))
+    for node in sorted(logs.keys() & accounts.keys()):
+        events = [
+            event
+            for log in logs[node].value
+            for event in log.events
+            if event.kind is LogKind.RESOLVER
+            and event.count
+            and event.about not in accounts[node].value
+            # a merge that fails names no account
+            and (event.about or every - accounts[node].value)
+        ]
+        events = [event for event in events if event.about] or events
+        if events:
+            yield _not_writable(cluster, node, events)
+
+
+def _not_writable(cluster: Cluster, node: str, events: list[LogEvent]) -> Finding:
+    directory = events[-1].peer
+    reason = events[-1].text.rpartition(": ")[2].rpartition(" - ")[2]
+    return Finding(
+        title=f"{node} cannot write to its resolver directory: {reason}"
+        if directory
+        else f"The resolver on {node} has reached its limit of accounts: {reason}",
+        detail=f"The JWTs of {plural(len(events), 'account')} are missing there. Their users cannot log in through "
+        f"{node}.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=tuple(EvidenceEntry(node, event.where, "a stored JWT", event.text) for event in events[:10]),
+        remedies=(
+            _give_back(cluster, node, directory)
+            if directory
+            else edit("nats.config", (node,), "raise limit in the resolver block, or remove it"),
+        ),
+    )
+
+
+def _give_back(cluster: Cluster, node: str, directory: str) -> Remedy:
+    """Give the directory to the owner of the store, which the server made itself."""
+    there = cluster.node(node)
+    store = there.store if there is not None else None
+    model = store.value.path if isinstance(store, Seen) else directory.rpartition("/")[0] or "/"
+    return Remedy(
+        f"On {node}, make the user that runs Symphony the owner of the resolver directory. Missing JWTs then arrive "
+        "within minutes",
+        (Command(("sudo", "chown", "-R", f"--reference={model}", path_argument(directory)), node),),
+    )

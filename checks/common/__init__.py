@@ -1,0 +1,1 @@
+"""Code that checks of several areas share."""

@@ -1,0 +1,60 @@
+"""Functions that checks of streams share."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import Because, Cluster, JetStream, Same, Severity, Stream, Subject, size_words
+
+from .wording import by_server_name, listing
+
+YOUNG = 5.0
+"""Seconds in which a new stream may be on its leader and not yet on every member."""
+
+EXPIRED = Because("ID006", Same.ACCOUNT, severity=Severity.ERROR)
+"""An account whose JWT has expired: its streams cannot be changed, and a server that starts does not load them."""
+
+STORED = (
+    EXPIRED,
+    Because("CF004", Same.NODES),
+    Because("AC010", Same.NODES),
+    Because("AC001", Same.NODES | Same.ACCOUNT),
+    Because("AC003", Same.NODES | Same.ACCOUNT),
+)
+"""What keeps a node from storing the streams of its accounts."""
+
+
+def subject_of(stream: Stream) -> Subject:
+    """Return what a finding on a stream is about."""
+    return Subject("stream", stream.name, stream.account)
+
+
+_MOST_DIGITS = 20
+"""Of a number that is read: Python refuses one with thousands."""
+
+
+def limit_of(settings: dict[str, str], key: str) -> int:
+    """Return a limit such as max_bytes in the settings of a stream; -1 where there is none."""
+    written = settings.get(key, "")
+    # a server that reports something else than a number reports nothing
+    return int(written) if written.isdecimal() and len(written) < _MOST_DIGITS else -1
+
+
+def largest_reservations(jetstream: JetStream, *, is_file: bool) -> str:
+    """Name the streams that reserve the most on a server, which is their max_bytes; nothing where none does."""
+    reserved = sorted(
+        (
+            (size, each.config.name)
+            for each in jetstream.streams
+            if each.config.is_file is is_file and (size := limit_of(dict(each.config.settings), "max_bytes")) > 0
+        ),
+        reverse=True,
+    )
+    return listing(f"{name} reserves {size_words(size)}" for size, name in reserved[:3])
+
+
+def members_of(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
+    """Return the nodes that the stream is assigned to, by its leader; empty where no leader told."""
+    if stream.state is None or not stream.by_leader:
+        return ()
+    nodes = by_server_name(cluster)
+    names = (stream.state.leader, *(replica.name for replica in stream.state.replicas))
+    return tuple(sorted(nodes[name].name for name in names if name in nodes))

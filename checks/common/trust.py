@@ -1,0 +1,160 @@
+"""Validation of JWTs: kind, signature, issuer and subject."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from symphony_doctor.api import (
+    Certificate,
+    Cluster,
+    Command,
+    Flaw,
+    OperatorIdentity,
+    Remedy,
+    Risk,
+    Seen,
+    Severity,
+    Token,
+    on_each,
+)
+
+from ..remedies.commands import RESTART
+from .wording import listing, plural
+
+
+def renew(certificate: Certificate, nodes: tuple[str, ...]) -> Remedy:
+    """Replace a certificate on some nodes."""
+    names = listing(certificate.names or ())
+    reissue = f"Reissue the certificate{f' for {names}' if names else ''}"
+    order = ", one node at a time" if len(nodes) > 1 else ""
+    return Remedy(
+        f"{reissue}. Install it on {listing(nodes)} at the path in nats.config, then restart Symphony there{order}",
+        on_each(nodes, Command(("grep", "-n", "cert_file", "nats.config")), RESTART),
+        Risk.DISRUPTIVE,
+    )
+
+
+DAY = 86_400
+_HOUR, _MINUTE = 3600, 60
+
+
+def validity(begins: float | None, ends: float | None, now: float, soon_days: int) -> tuple[Severity, str] | None:
+    """Say how something is out of its time or soon will be, and how bad that is; times in Unix seconds."""
+    if ends is not None and ends <= now:
+        return Severity.ERROR, f"expired {_time(now - ends)} ago"
+    if begins is not None and begins > now:
+        return Severity.ERROR, f"is not valid yet (it becomes valid in {_time(begins - now)})"
+    if ends is not None and ends - now <= soon_days * DAY:
+        return Severity.WARNING, f"expires in {_time(ends - now)}"
+    return None
+
+
+def _time(seconds: float) -> str:
+    if seconds >= DAY:
+        return plural(int(seconds // DAY), "day")
+    return (
+        plural(int(seconds // _HOUR), "hour") if seconds >= _HOUR else plural(max(1, int(seconds // _MINUTE)), "minute")
+    )
+
+
+def _unreadable(flaw: Flaw) -> str:
+    what = "is truncated" if flaw.reason == "truncated" else "is not a valid JWT"
+    return f"{what}: {flaw.detail or flaw.reason}"
+
+
+def operator_flaw(token: Token | Flaw) -> str | None:
+    """Say what is wrong with an operator JWT; it signs itself, or one of its signing keys does."""
+    if isinstance(token, Flaw):
+        return _unreadable(token)
+    if token.kind != "operator":
+        return f"is a JWT of type {token.kind}; expected type operator"
+    if not token.signature_valid:
+        return "has an invalid signature, because it was changed after signing"
+    if token.issuer not in {token.subject, *token.signing_keys}:
+        return "is signed by another operator"
+    return None
+
+
+def account_flaw(token: Token | Flaw, key: str | None, operator: OperatorIdentity | None) -> str | None:
+    """Say what is wrong with an account JWT that should be that of ``key`` under ``operator``.
+
+    The server's own rule (verifyAccountClaims): the issuer is a trusted operator key or signing key.
+    """
+    if isinstance(token, Flaw):
+        return _unreadable(token)
+    if token.kind != "account":
+        return f"is a JWT of type {token.kind}; expected type account"
+    if key is not None and token.subject != key:
+        return f"is the JWT of another account, {token.subject}"
+    if not token.signature_valid:
+        return "has an invalid signature, because it was changed after signing"
+    if operator is not None and not is_trusted(token.issuer, operator):
+        return f"is signed by {token.issuer}, which is not a key of this cluster's operator"
+    return None
+
+
+def is_trusted(issuer: str, operator: OperatorIdentity) -> bool:
+    """Return whether accounts may be signed by a key; true where the keys of the operator are not known."""
+    trusted = set(operator.keys)
+    for each in operator.tokens:
+        trusted |= set(each.signing_keys)
+        if each.strict_signing:
+            trusted.discard(each.subject)
+    # without the operator's own JWT its signing keys are not known, and nothing can be said of the issuer
+    return not operator.tokens or issuer in trusted
+
+
+def accounts_with_streams(cluster: Cluster) -> frozenset[str] | None:
+    """Return the accounts that have streams on a server or on disk; ``None`` where no disk was looked at."""
+    stored = [node.stream_directories.value for node in cluster.nodes if isinstance(node.stream_directories, Seen)]
+    found = {each.account for directories in stored for each in directories}
+    return frozenset(found | {stream.account for stream in cluster.streams}) if stored else None
+
+
+def account_holders(cluster: Cluster, keys: Iterable[str]) -> dict[str, tuple[str, ...]]:
+    """Return the nodes that have a JWT of each of some accounts."""
+    holders: dict[str, dict[str, None]] = {key: {} for key in keys}
+    for node in cluster.nodes if holders else ():
+        for each in node.account_claims.value if isinstance(node.account_claims, Seen) else ():
+            if each.key in holders:
+                holders[each.key][node.name] = None
+    return {key: tuple(nodes) for key, nodes in holders.items()}
+
+
+def account_issuers(cluster: Cluster) -> dict[str, set[str]]:
+    """Return the keys that signed valid account JWTs, each with these accounts."""
+    issuers: dict[str, set[str]] = {}
+    for node in cluster.nodes:
+        for account in node.account_claims.value if isinstance(node.account_claims, Seen) else ():
+            if account.token.subject == account.key and account.token.signature_valid:
+                issuers.setdefault(account.token.issuer, set()).add(account.key)
+    return issuers
+
+
+def retired_keys(cluster: Cluster) -> dict[str, tuple[str, ...]]:
+    """Return keys that the operator does not list, each with the accounts whose every JWT it signed.
+
+    Keys whose accounts have no streams are ignored, such as the key of a discarded operator.
+    """
+    operators = list(dict.fromkeys(node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)))
+    issuers = account_issuers(cluster)
+    unlisted = {
+        issuer for issuer in issuers if operators and not any(is_trusted(issuer, operator) for operator in operators)
+    }
+    listed = frozenset[str]().union(*(keys for issuer, keys in issuers.items() if issuer not in unlisted))
+    used = accounts_with_streams(cluster)
+    accounts = {issuer: issuers[issuer] - listed for issuer in sorted(unlisted)}
+    return {issuer: tuple(sorted(keys)) for issuer, keys in accounts.items() if (keys if used is None else keys & used)}
+
+
+def partly_listed_keys(cluster: Cluster) -> dict[str, tuple[tuple[str, ...], tuple[str, ...]]]:
+    """Return signing keys that only some nodes' JWT of one operator lists: the nodes without it, and those with it."""
+    operators = {node.name: node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
+    if len({frozenset(operator.keys) for operator in operators.values()}) != 1:
+        return {}
+    found = {}
+    for issuer in sorted(account_issuers(cluster)):
+        listing = tuple(node for node, operator in operators.items() if is_trusted(issuer, operator))
+        if listing and len(listing) < len(operators):
+            found[issuer] = tuple(node for node in operators if node not in listing), listing
+    return found

@@ -1,0 +1,1 @@
+"""Checks of symphony.config and nats.config."""

@@ -1,0 +1,453 @@
+"""Configuration files: readable, complete, and the same where they must be."""
+
+from __future__ import annotations
+
+import re
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    ConfigProblem,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogEvent,
+    LogKind,
+    Mapping,
+    Missing,
+    NatsConfig,
+    Node,
+    Reason,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    SettingChange,
+    Severity,
+    State,
+    Subject,
+    SymphonyConfig,
+    check,
+    first_problem,
+    known,
+    missing_certificates,
+    on_each,
+    path_argument,
+)
+
+from ..common.wording import DIVIDED, STORE_FAILS
+from ..remedies.commands import RESTART, copy_files, copy_key, edit, open_file, restart
+from ..remedies.starting import lacks_store_key
+
+_PLACE = re.compile(r"(?::\d+){1,2}$")
+"""Line and column behind the path of a file."""
+
+_ENCODING = re.compile(r"(?P<path>.+?):1:1: .*?(?:(?P<wide>UTF-(?:16|32))$|a byte order mark(?! of))")
+"""How the parsers report a file that is not plain UTF-8."""
+
+_LACKING = frozenset(
+    {State.NOT_ASKED, State.DENIED, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED, State.CONTRADICTORY}
+)
+_NOT_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
+
+
+@check(
+    "CF001",
+    name="config-unreadable",
+    severity=Severity.ERROR,
+    needs=(Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG),
+    explained_by=(
+        Because("CF006", Same.NODES),
+        Because("DL002", Same.NODES),
+        # they name the value that is needed
+        *(Because(code, Same.SUBJECT | Same.NODES) for code in ("RT001", "RT004", "ID002")),
+    ),
+)
+def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """symphony.config or nats.config is missing or invalid, so the server does not start.
+
+    What it means: the instance does not start, or exits right after its start. If a file cannot be parsed, the doctor
+    cannot use any of its settings.
+
+    How it is seen: the doctor parses both files like nats-server and a JSON parser. Then it applies the rules that
+    nats-server applies when it starts: settings that exclude or need each other, certificates, keys and directories
+    that the file names. The first problem is named with file, line and column.
+
+    What else it could be: --node names the wrong directory. If the doctor has no permission to read a file, it skips
+    this check.
+
+    By hand: correct the reported line. The log of the last start names the reason, too.
+
+    Verify: run symphony-doctor again on the same directory.
+    """
+    for node in cluster.nodes:
+        source = _source_for_new(cluster, node)
+        if source is not None:
+            yield _without_files(node, source)
+            continue
+        for name, evidence in (("symphony.config", node.symphony_config), ("nats.config", node.nats_config)):
+            if isinstance(evidence, Missing) and _is_unknown(evidence):
+                yield Gap(node.name, evidence)
+            elif isinstance(evidence, Missing):
+                yield _unreadable(node, name, evidence.where, evidence.why)
+            elif isinstance(evidence.value, NatsConfig) and (first := first_problem(node, evidence.value)):
+                # the message on a missing include has its place already
+                message = first.message.removeprefix(f"{first.where}: ")
+                found = _unreadable(node, name, first.where, f"{first.where}: {message}", is_parsed=True)
+                yield replace(found, subject=_subject(node, first)) if first.key else found
+            elif name == "nats.config" and node.is_down and (missing := missing_certificates(node)):
+                text = f"The certificate file {missing[0]} does not exist"
+                yield _unreadable(node, name, evidence.where, text, is_parsed=True)
+            elif isinstance(evidence.value, NatsConfig) and evidence.value.unknown and not node.is_up:
+                # a server that runs has accepted the value
+                yield Gap(node.name, evidence.value.unresolved)
+
+
+def _is_unknown(evidence: Missing) -> bool:
+    """Tell whether only the doctor cannot read a file. The server may have a permission that the doctor lacks."""
+    return evidence.state in _LACKING or evidence.reason in _NOT_READ
+
+
+def _subject(node: Node, problem: ConfigProblem) -> Subject:
+    """Return the subject of the check that compares this setting between nodes."""
+    return Subject("node", node.name) if problem.key == "server_name" else Subject("cluster", problem.key)
+
+
+def _source_for_new(cluster: Cluster, node: Node) -> str | None:
+    """Return a node to copy from, where a directory has neither file: its machine is new."""
+    files = (node.symphony_config, node.nats_config)
+    if not all(isinstance(each, Missing) and each.is_absence for each in files):
+        return None
+    return next((each.name for each in cluster.nodes if _has_identity(each.symphony_config, each.nats_config)), None)
+
+
+def _without_files(node: Node, source: str) -> Finding:
+    """Report a node that has neither file: both are copied at once."""
+    files = {"symphony.config": node.symphony_config, "nats.config": node.nats_config}
+    symphony, nats = (
+        _unreadable(node, name, evidence.where, evidence.why)
+        for name, evidence in files.items()
+        if isinstance(evidence, Missing)
+    )
+    copy = _copy(source, node.name)
+    return replace(
+        nats,
+        title=f"{node.name} has neither symphony.config nor nats.config",
+        evidence=(*symphony.evidence, *nats.evidence),
+        remedies=(replace(copy, title=f"If the machine of {node.name} is new: {copy.title}"), *nats.remedies),
+    )
+
+
+def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool = False) -> Finding:
+    # the shell's own words for looking at the file, as the doctor cannot know which of the reasons it is
+    path = path_argument(_PLACE.sub("", where) or name)
+    place = _PLACE.search(where)
+    # an included file is opened by its own path
+    file = name if path.endswith(f"/{name}") else path
+    correct: tuple[Remedy, ...] = ()
+    if (saved := _ENCODING.match(why)) is not None:
+        path = path_argument(saved["path"])
+        correct = (_recode(node, name, path, saved["wide"]),)
+    elif place is not None:
+        line = place[0].split(":")[1]
+        correct = (edit(file, (node.name,), f"correct line {line}", setting=SettingChange("", line=int(line))),)
+    return Finding(
+        title=f"{node.name} cannot start with its {name}" if is_parsed else f"Cannot read {name} on {node.name}",
+        detail=f"{why}.",
+        subject=Subject("file", f"{node.name}/{name}"),
+        nodes=(node.name,),
+        evidence=(EvidenceEntry(node.name, where, f"a readable, valid {name}", why),),
+        remedies=(
+            *correct,
+            Remedy(
+                f"Check {name} on {node.name}, and correct its contents or permissions",
+                on_each((node.name,), Command(("ls", "-l", path))),
+            ),
+        ),
+    )
+
+
+def _recode(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
+    file = name if path.endswith(f"/{name}") else path
+    if encoding is not None:
+        return edit(file, (node.name,), f"convert it from {encoding} to UTF-8 without a byte order mark")
+    # the bytes before the first printable character: a second run removes nothing
+    remove = Command(("env", "LC_ALL=C", "sed", "-i", "--follow-symlinks", "1s/^[^ -~]*//", path))
+    return Remedy(
+        f"Remove the invisible byte order mark from {file} on {node.name}. Then restart Symphony there",
+        on_each((node.name,), remove, RESTART),
+        Risk.DISRUPTIVE,
+    )
+
+
+@check(
+    "CF002",
+    name="jetstream-disabled",
+    severity=Severity.ERROR,
+    needs=(Kind.JETSTREAM_ENABLED,),
+    explained_by=(Because("CF006", Same.NODES), *STORE_FAILS),
+)
+def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """JetStream is off on a node: the node has no replicas.
+
+    What it means: Symphony keeps its state in JetStream. A node without it does not count toward the quorum and has no
+    copy of any bucket (specification, Troubleshooting: Replication warnings).
+
+    How it is seen: nats.config has no jetstream block or disables it, or the server reports it in its greeting or in
+    JSZ.
+
+    What else it could be: the server disabled JetStream itself, because its disk was full or not writable. Its log then
+    contains 'will be DISABLED'.
+
+    By hand: put the jetstream block of another node into nats.config and restart.
+
+    Verify: `nats server report jetstream` lists the node.
+    """
+    values, gaps = known(cluster, lambda node: node.jetstream_enabled)
+    yield from gaps
+    for node in cluster.nodes:
+        seen = values.get(node.name)
+        if seen is None or seen.value:
+            continue
+        configured = isinstance(node.nats_config, Seen) and node.nats_config.value.jetstream is not None
+        by_itself = configured and node.is_up
+        still_on = not configured and isinstance(node.jetstream, Seen) and node.jetstream.value.enabled
+        yield Finding(
+            title=f"JetStream is off on {node.name}",
+            detail=(
+                f"nats.config enables JetStream, but the server of {node.name} disabled it."
+                if by_itself
+                else f"nats.config disables JetStream. The server of {node.name} still runs it until its next start."
+                if still_on
+                else f"{node.name} has no stream replicas and does not count toward the quorum."
+            ),
+            subject=Subject("node", node.name),
+            nodes=(node.name,),
+            evidence=(EvidenceEntry(node.name, seen.where, "JetStream on", "JetStream off"),),
+            remedies=(
+                (
+                    Remedy(
+                        f"Find the cause on {node.name}, which is usually a full or read-only disk",
+                        on_each(
+                            (node.name,),
+                            Command(("df", "-h")),
+                            Command(
+                                ("sudo", "journalctl", "-u", "symphony", "--no-pager"), pipe=("grep", "-i", "DISABLED")
+                            ),
+                        ),
+                    ),
+                    restart((node.name,), "after you fix the cause, a restart enables JetStream"),
+                )
+                if by_itself
+                else (
+                    copy_key(
+                        (node.name,),
+                        "add the jetstream block of the other nodes",
+                        key="jetstream",
+                        model=_with_jetstream(cluster, values),
+                    ),
+                )
+            ),
+        )
+
+
+def _with_jetstream(cluster: Cluster, enabled: Mapping[str, Seen[bool]]) -> str | None:
+    """Return a node whose nats.config has a jetstream block that is on."""
+    return next(
+        (
+            node.name
+            for node in cluster.nodes
+            if node.name in enabled
+            and enabled[node.name].value
+            and isinstance(node.nats_config, Seen)
+            and node.nats_config.value.jetstream is not None
+        ),
+        None,
+    )
+
+
+@check("CF006", name="setup-incomplete", severity=Severity.ERROR, needs=(Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG))
+def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """An instance still shows the setup wizard: its configuration contains no identity.
+
+    What it means: 'a node still showing the setup wizard does not participate in quorum' (specification,
+    Troubleshooting).
+
+    How it is seen: symphony.config contains neither an operator or account JWT nor a seed, and nats.config has no
+    operator.
+
+    What else it could be: --node names the wrong directory, or not all files were copied.
+
+    By hand: do not run the wizard there. Copy symphony.config and nats.config from a node that is set up,
+    and adjust network.uiport, server_name, the ports and the cluster block.
+
+    Verify: after a restart of that instance, `symphony-doctor run` shows no CF006.
+    """
+    for node in cluster.nodes:
+        symphony, nats = node.symphony_config, node.nats_config
+        missing = [each for each in (symphony, nats) if isinstance(each, Missing) and not each.is_absence]
+        if missing:
+            yield from (Gap(node.name, each) for each in missing)
+            continue
+        if _has_identity(symphony, nats) or (isinstance(symphony, Missing) and isinstance(nats, Missing)):
+            continue
+        lacking = nats.value.lacking("operator") if isinstance(nats, Seen) else None
+        if lacking is not None:
+            yield Gap(node.name, lacking)
+            continue
+        others = [
+            other.name
+            for other in cluster.nodes
+            if other.name != node.name and _has_identity(other.symphony_config, other.nats_config)
+        ]
+        yield Finding(
+            title=f"{node.name} is not set up: its configuration contains no identity",
+            detail=(
+                f"{node.name} still shows the setup wizard and does not count toward the quorum. "
+                "Do not run the wizard there, because it would create a second identity."
+            ),
+            subject=Subject("node", node.name),
+            nodes=(node.name,),
+            evidence=(
+                EvidenceEntry(
+                    node.name,
+                    symphony.where if isinstance(symphony, Seen) else nats.where,
+                    "an operator JWT, an account JWT or a seed",
+                    "none",
+                ),
+            ),
+            remedies=(_copy(others[0], node.name),) if others else (),
+        )
+
+
+def _has_identity(symphony: Seen[SymphonyConfig] | Missing, nats: Seen[NatsConfig] | Missing) -> bool:
+    if isinstance(symphony, Seen) and symphony.value.has_identity:
+        return True
+    return isinstance(nats, Seen) and bool(nats.value.operators)
+
+
+def _copy(source: str, node: str) -> Remedy:
+    return Remedy(
+        f"Copy symphony.config and nats.config from {source} to {node}. In the copy, set the node's own "
+        f"network.uiport, server_name, ports and cluster block. Then restart Symphony on {node}",
+        on_each((node,), copy_files(source, "."), open_file("symphony.config", "nats.config"), RESTART),
+        Risk.DISRUPTIVE,
+    )
+
+
+_FILE_RULES = (
+    "CF001", "CF002", "CF003", "CF004", "CF005", "CF006", "CF007", "CF008", "CF009", "CF010", "CF014",
+    "DL001", "DL003", "DL004", "ID003", "ID005", "JS013", "RT001", "RT002", "RT003", "RT004", "RT005", "RT007",
+)  # fmt: skip
+"""Checks of settings in nats.config: their findings are more specific than a file that is not loaded."""
+
+_NEEDS_START = "not supported"
+"""In the reason of a refused reload: the file is valid, and only a start loads it."""
+
+
+@check(
+    "CF011",
+    name="config-not-loaded",
+    severity=Severity.WARNING,
+    needs=(Kind.NATS_CONFIG, Kind.SERVER, Kind.LOG),
+    explained_by=(*DIVIDED, *(Because(code, Same.NODES) for code in _FILE_RULES)),
+)
+def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A server runs with a former nats.config: the file has changed since, or the server refused to reload it.
+
+    What it means: the change has no effect yet. The next start loads it. A server that refuses one setting refuses the
+    whole reload, including renewed certificates.
+
+    How it is seen: the log shows that the last reload was refused. Servers from 2.11 also report a digest of the
+    configuration that they loaded (config_digest). If it differs, and the file was written after the server loaded its
+    configuration, the change is not loaded. If it matches the file, there is no finding.
+
+    What else it could be: an administrator is editing the file, and will restart the node soon.
+
+    By hand: check the file with `symphony-doctor run --offline --select CF001`. Then restart the node.
+
+    Verify: `symphony-doctor run` shows no CF011.
+    """
+    for node in cluster.nodes:
+        if node.is_down:
+            continue
+        config, server = node.nats_config, node.server
+        refused = _refused_reload(node)
+        if isinstance(config, Seen) and isinstance(server, Seen):
+            file, loaded = config.value.digest, server.value.config_digest
+            if file and loaded:
+                entry = EvidenceEntry(node.name, server.where, f"config_digest {file[:19]}", loaded[:19])
+                if file != loaded and refused is not None:
+                    yield _not_loaded(node.name, refused, entry)
+                # a difference alone proves nothing: containers and wrappers may start a server with another file
+                elif file != loaded and (config.value.written_at or 0.0) > server.value.config_loaded_at:
+                    yield _lost_key(node.name, entry) if lacks_store_key(node) else _changed_since(node.name, entry)
+                continue
+        if refused is not None:
+            yield _not_loaded(node.name, refused)
+            continue
+        yield from (
+            Gap(node.name, each)
+            for each in (config, server, node.log)
+            if isinstance(each, Missing) and not each.is_absence
+        )
+
+
+def _refused_reload(node: Node) -> LogEvent | None:
+    """Return the reload that a server refused, if it was the last one since its start."""
+    logs = node.log.value if isinstance(node.log, Seen) else ()
+    return next(
+        (
+            event
+            for log in logs
+            if not log.stopped
+            for event in log.events
+            if event.kind is LogKind.RELOAD and event.count
+        ),
+        None,
+    )
+
+
+def _changed_since(node: str, entry: EvidenceEntry) -> Finding:
+    return Finding(
+        title=f"The server of {node} does not use the present nats.config yet",
+        detail="The file has changed since the server loaded it. The change has no effect until Symphony restarts.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(entry,),
+        remedies=(restart((node,), "it then loads nats.config"),),
+    )
+
+
+def _lost_key(node: str, entry: EvidenceEntry) -> Finding:
+    change = "set jetstream.key to the former key again, because the store is encrypted"
+    return Finding(
+        title=f"{node} cannot start with its present nats.config: jetstream.key is missing",
+        detail="The store is encrypted. Without its key, the server refuses to start.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(entry,),
+        remedies=(edit("nats.config", (node,), change, setting=SettingChange("jetstream.key")),),
+        severity=Severity.ERROR,
+    )
+
+
+def _not_loaded(node: str, refused: LogEvent, *entries: EvidenceEntry) -> Finding:
+    reason = refused.about
+    return Finding(
+        title=f"The server of {node} refused to reload nats.config",
+        detail=(f"Reported by the server: {reason}. " if reason else "")
+        + "The former configuration stays in effect until the next start.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(*entries, EvidenceEntry(node, refused.where, "Reloaded server configuration", refused.text)),
+        remedies=(
+            restart((node,), "it then loads nats.config")
+            if _NEEDS_START in reason
+            else edit("nats.config", (node,), f"correct the refused setting ({reason})"),
+        ),
+    )

@@ -1,0 +1,242 @@
+"""Configuration that differs between nodes where it must be the same."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Difference,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Mapping,
+    Remedy,
+    Same,
+    Seen,
+    Setting,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+    differences,
+    known,
+)
+
+from ..common.wording import IDENTITY, Settings, comparable_secrets, listing
+from ..remedies.commands import configure, edit
+
+
+@check(
+    "CF008",
+    name="config-drift",
+    severity=Severity.ERROR,
+    needs=(Kind.SYMPHONY_CONFIG,),
+    explained_by=(
+        *IDENTITY,
+        Because("ID003", Same.NODES),
+        Because("CF006", Same.NODES),
+        Because("CF014", Same.NODES),
+    ),
+    compares=True,
+)
+def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A key of symphony.config differs between nodes; only network.uiport may differ.
+
+    What it means: the behaviour for users depends on the node that the load balancer selects; some nodes may refuse
+    their login. If the key is part of the identity, the node does not replicate.
+
+    How it is seen: the doctor compares symphony.config key by key, and secret values by fingerprint. The secrets in
+    bundles can be compared only if the nodes share the operator's seed.
+
+    What else it could be: a change that was not copied to the other nodes yet.
+
+    By hand: copy the correct value from another node, keep network.uiport, and restart the instance.
+
+    Verify: `symphony-doctor run` with all nodes' directories.
+    """
+    values, gaps = known(cluster, lambda node: node.symphony_config)
+    yield from gaps
+    # a group without keys sets nothing: the same as no group
+    settings = {
+        node: tuple(each for each in seen.value.settings if each.shown != "{}") for node, seen in values.items()
+    }
+    settings, incomparable = comparable_secrets(
+        settings, {node: seen.value.fingerprints for node, seen in values.items()}
+    )
+    yield from incomparable
+    paths = {node: seen.where for node, seen in values.items()}
+    for difference in differences(settings, ignore=lambda path: path == ("network", "uiport")):
+        yield _differs("symphony.config", difference, paths, _align("symphony.config", difference, settings))
+
+
+# aliases, such as monitor_port and system, are read under the names that stand here
+_PER_NODE = frozenset(
+    {
+        "host", "port", "listen", "server_name", "logfile", "store_dir", "http", "http_port", "https", "https_port",
+        "cluster", "client_advertise", "pid_file", "ports_file_dir", "server_tags", "server_metadata", "prof_port",
+    }
+)  # fmt: skip
+_IDENTITY_KEYS = frozenset({"operator", "system_account", "resolver_preload"})
+_PER_NODE_INNER = frozenset(
+    {
+        ("websocket", "port"), ("websocket", "listen"), ("websocket", "host"), ("websocket", "advertise"),
+        ("mqtt", "port"), ("mqtt", "listen"), ("mqtt", "host"),
+        ("leafnodes", "port"), ("leafnodes", "listen"), ("leafnodes", "host"), ("leafnodes", "advertise"),
+        ("gateway", "port"), ("gateway", "listen"), ("gateway", "host"), ("gateway", "advertise"),
+        ("jetstream", "store_dir"), ("jetstream", "prev_key"),
+    }
+)  # fmt: skip
+_OTHER_RULES = frozenset(
+    {
+        # CF003
+        ("jetstream", "max_mem"), ("jetstream", "max_file"),
+        # CF005
+        ("resolver", "interval"),
+    }
+)  # fmt: skip
+
+_DEFAULTS = {
+    ("debug",): "false", ("trace",): "false", ("trace_verbose",): "false", ("logtime",): "true",
+    ("logtime_utc",): "false", ("max_payload",): "1048576", ("max_control_line",): "4096",
+    ("max_pending",): "67108864", ("max_connections",): "65536", ("ping_interval",): "120s", ("ping_max",): "2",
+    ("write_deadline",): "10s", ("lame_duck_duration",): "120s", ("lame_duck_grace_period",): "10s",
+    ("jetstream", "enabled"): "true", ("jetstream", "sync_interval"): "120s",
+    ("websocket", "same_origin"): "false", ("websocket", "compression"): "false",
+    ("resolver", "allow_delete"): "false", ("resolver", "hard_delete"): "false", ("resolver", "timeout"): "1.9s",
+}  # fmt: skip
+"""What the server takes where a key is not set (const.go, opts.go)."""
+
+
+@check(
+    "CF009",
+    name="nats-config-drift",
+    severity=Severity.WARNING,
+    needs=(Kind.NATS_CONFIG,),
+    explained_by=(
+        *IDENTITY,
+        Because("CF002", Same.NODES),
+        Because("CF006", Same.NODES),
+        Because("CF001", Same.NODES),
+        Because("RT007", Same.NODES),
+        Because("CF004", Same.NODES),
+        Because("CF014", Same.NODES),
+        Because("CF010", Same.NODES | Same.SUBJECT),
+    ),
+    compares=True,
+)
+def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """nats.config differs between nodes in more than addresses, paths and the cluster block.
+
+    What it means: the nodes behave differently, for example in limits, resolver intervals or TLS.
+
+    How it is seen: the doctor parses nats.config like the server and compares it key by key. These keys may differ:
+    host, port, listen, server_name, the WebSocket port, log, store_dir, monitoring and the cluster block
+    (specification, step 2). Other checks compare the identities (ID001 to ID003), JetStream's limits (CF003) and the
+    resolver's interval (CF005). Certificate files and encryption keys are not compared. Paths in a node's own directory
+    are compared relative to it. A key that is not set has the server's default. If files are missing, the doctor
+    compares the limits and timeouts that the servers report (VARZ).
+
+    What else it could be: a node with less memory or disk that has lower limits on purpose.
+
+    By hand: set the same value on all nodes and restart them one at a time.
+
+    Verify: `symphony-doctor run` with all nodes' directories.
+    """
+    values, gaps = known(cluster, lambda node: node.nats_config)
+    yield from gaps
+    settings = {node: tuple(map(_comparable, seen.value.settings)) for node, seen in values.items()}
+    settings, incomparable = comparable_secrets(
+        settings, {node: seen.value.fingerprints for node, seen in values.items()}
+    )
+    yield from incomparable
+    unknown = {
+        node: tuple(each for each in seen.value.unknown if not _differs_by_right(each.path))
+        for node, seen in values.items()
+    }
+    yield from (Gap(node, values[node].value.unresolved) for node, found in unknown.items() if found)
+    paths = {node: seen.where for node, seen in values.items()}
+    for difference in differences(settings, ignore=_differs_by_right, unknown=unknown):
+        written = {shown for shown, where in difference.values.values() if where}
+        if written == {_DEFAULTS.get(difference.path)}:
+            continue
+        yield _differs("nats.config", difference, paths, _align("nats.config", difference, settings))
+    if len(values) < len(cluster.nodes):
+        compared = frozenset(each.path for found in settings.values() for each in found)
+        yield from _running_drift(cluster, compared)
+
+
+def _running_drift(cluster: Cluster, compared: frozenset[tuple[str, ...]]) -> Iterator[Finding]:
+    """Compare the settings that the servers run with, but for those that were compared in files."""
+    running = {
+        node.name: tuple(Setting((key,), shown, node.server.where) for key, shown in node.server.value.settings)
+        for node in cluster.nodes
+        if isinstance(node.server, Seen)
+    }
+    for difference in differences(running, ignore=lambda path: path in compared):
+        key, odd = difference.key, difference.odd
+        change = f"set {key} to {difference.usual}" if difference.model else f"set {key} to one value on all nodes"
+        setting = SettingChange(key, "set", difference.usual) if difference.model else SettingChange(key)
+        yield _differs("nats.config", difference, {}, edit("nats.config", odd, change, setting=setting))
+
+
+_STORE_KEY = ("jetstream", "key")
+_ORIGINS = ("websocket", "allowed_origins")
+
+
+def _comparable(setting: Setting) -> Setting:
+    """Take any certificate or store key of a node for that of another: each may have its own."""
+    if setting.path == _STORE_KEY:
+        return replace(setting, shown="a key")
+    return replace(setting, shown="a file") if setting.path[-1:] in {("cert_file",), ("key_file",)} else setting
+
+
+def _differs_by_right(path: tuple[str, ...]) -> bool:
+    named = any(name in _PER_NODE or name in _IDENTITY_KEYS for name in path[:1])
+    return named or path in _PER_NODE_INNER or path in _OTHER_RULES
+
+
+def _differs(file: str, difference: Difference, paths: Mapping[str, str], remedy: Remedy) -> Finding:
+    key, odd = difference.key, difference.odd
+    may = "network.uiport" if file == "symphony.config" else "addresses, paths and the cluster block"
+    return Finding(
+        title=f"{key} in {file} differs on {listing(odd)}",
+        detail=f"Only {may} may differ between the nodes of a cluster.",
+        subject=Subject("setting", f"{file}/{key}"),
+        nodes=odd,
+        evidence=tuple(
+            EvidenceEntry(node, where or paths[node], difference.usual, shown)
+            for node, (shown, where) in sorted(difference.values.items())
+        ),
+        remedies=(remedy,),
+    )
+
+
+def _align(file: str, difference: Difference, settings: Settings) -> Remedy:
+    key, odd, model = difference.key, difference.odd, difference.model
+    if difference.path == _STORE_KEY:
+        # a server cannot read an encrypted store without its key, but encrypts one when it gets a key
+        encrypted = [node for node, (_, where) in sorted(difference.values.items()) if where]
+        plain = [node for node in difference.values if node not in encrypted]
+        change = f"set {key} to the value of {encrypted[0]}, because its store cannot be read without the key"
+        return configure(file, plain, change, key=key, operation="copy", value=encrypted[0])
+    if difference.path[:2] == _ORIGINS:
+        # users whose address is removed can no longer connect
+        key = ".".join(_ORIGINS)
+        change = f"set {key} to one list that has every address that users open"
+        return edit(file, difference.values, change, setting=SettingChange(key))
+    if model is None:
+        return edit(file, odd, f"choose the correct value of {key}, and set it on all nodes")
+    usual = {each.path for each in settings[model]}
+    if difference.path not in usual:
+        # a part of a block can be worse than none: with half of a tls block no server starts
+        is_block = len(difference.path) > 1 and all(path[:1] != difference.path[:1] for path in usual)
+        change = f"remove the {difference.path[0]} block" if is_block else f"remove {key}"
+        return edit(file, odd, change, setting=SettingChange(key))
+    change = f"set {key} to the value of {model}"
+    if "tls" in key.split("."):
+        # a block with a certificate and no key, or the reverse, stops the server
+        return edit(file, odd, change, setting=SettingChange(key, "copy", model))
+    return configure(file, odd, change, key=key, operation="copy", value=model)

@@ -1,0 +1,312 @@
+"""JetStream's limits and the resolver's block: what nats.config leaves to chance."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    JetStream,
+    Kind,
+    NatsConfig,
+    Same,
+    Seen,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+    groups,
+    known,
+    size_words,
+)
+
+from ..common.streams import largest_reservations
+from ..common.wording import IDENTITY, differing, listing, size_setting
+from ..remedies.commands import copy_key, edit
+
+_LIMITS = ("max_mem", "max_file")
+_Sizes = dict[str, Seen[int | None]]
+
+
+@check(
+    "CF003",
+    name="jetstream-limits",
+    severity=Severity.WARNING,
+    needs=(Kind.NATS_CONFIG, Kind.JETSTREAM),
+    explained_by=(
+        *IDENTITY,
+        Because("CF001", Same.NODES),
+        Because("CF002", Same.NODES),
+        Because("CF006", Same.NODES),
+        Because("CF010", Same.NODES | Same.SUBJECT),
+    ),
+)
+def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The JetStream limits are not set, too small for the stored data, above the disk, or different between nodes.
+
+    What it means: without max_mem and max_file the server uses 75 % of the memory, and of the disk space that was free
+    when it started. The limit then changes with each start, and other programs use the same space. With a limit of 0
+    the node cannot store data. A replica needs a node with enough space, so the smallest node limits the cluster ('each
+    node has sufficient storage configured', specification, Replication warnings).
+
+    How it is seen: max_mem and max_file in the jetstream block of every nats.config, and the stored and reserved sizes
+    that each server reports (JSZ). Without nats.config, the doctor reports a server whose limit is less than half of
+    another's. A max_file above the size of the disk is information only.
+
+    What else it could be: nodes with less memory or disk than the others, limited on purpose.
+
+    By hand: set both limits to the same values on all nodes, above the stored size. Then restart one node at a time.
+
+    Verify: `nats server report jetstream` shows the limits of every server.
+    """
+    configs, gaps = known(
+        cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem", "jetstream.max_file")
+    )
+    yield from gaps
+    live, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    # a node whose JetStream is off has no limits: that is CF002's
+    blocks = {
+        node: (Seen(block.max_memory, block.where), Seen(block.max_file, block.where))
+        for node, seen in configs.items()
+        if (block := seen.value.jetstream) is not None and block.enabled
+    }
+    small = {
+        (limit, node): finding
+        for node, seen in sorted(live.items())
+        if seen.value.enabled and node in blocks
+        for limit, finding in _too_small(node, seen, blocks[node])
+    }
+    for at, limit in enumerate(_LIMITS):
+        limits = {node: block[at] for node, block in blocks.items()}
+        unset = tuple(sorted(node for node, seen in limits.items() if seen.value is None))
+        if unset:
+            yield _unset(limit, unset, limits)
+        # a limit that is too small is one problem, also where it is another than the other nodes': it is no model
+        held = {node: seen for node, seen in limits.items() if node not in unset and (limit, node) not in small}
+        if odd := differing(groups(held, lambda size: size)):
+            yield _unequal(limit, odd, held)
+        if not blocks and (lower := _much_lower(live, at)):
+            yield _unequal(limit, lower[0], lower[1])
+    yield from small.values()
+    yield from _above_disk(cluster, blocks)
+
+
+def _above_disk(cluster: Cluster, blocks: dict[str, tuple[Seen[int | None], Seen[int | None]]]) -> Iterator[Finding]:
+    """Report limits that are never reached: a server whose disk is full turns JetStream off."""
+    found = {
+        node.name: (blocks[node.name][1], disk.size)
+        for node in cluster.nodes
+        if node.name in blocks and isinstance(node.store, Seen) and (disk := node.store.value.disk) is not None
+        if 0 < disk.size < (blocks[node.name][1].value or 0)
+    }
+    if not found:
+        return
+    smallest = min(size for _, size in found.values())
+    yield Finding(
+        title=f"jetstream.max_file on {listing(found)} is larger than the disk",
+        detail="If the disk is full before the limit is reached, the server turns JetStream off.",
+        subject=Subject("setting", "nats.config/jetstream.max_file above the disk"),
+        nodes=tuple(found),
+        evidence=tuple(
+            EvidenceEntry(node, limit.where, f"max_file below {size_words(size)}", size_words(limit.value or 0))
+            for node, (limit, size) in found.items()
+        ),
+        remedies=(
+            edit(
+                "nats.config",
+                found,
+                f"set max_file in the jetstream block below {size_words(smallest)}",
+                setting=SettingChange("jetstream.max_file"),
+            ),
+        ),
+        severity=Severity.INFO,
+    )
+
+
+def _much_lower(live: dict[str, Seen[JetStream]], at: int) -> tuple[tuple[str, ...], _Sizes] | None:
+    """Return the servers with less than half of the largest limit: others may follow from the size of the disks."""
+    reported: _Sizes = {
+        node: Seen((seen.value.max_memory, seen.value.max_storage)[at], seen.where)
+        for node, seen in live.items()
+        if seen.value.enabled
+    }
+    largest = max((seen.value or 0 for seen in reported.values()), default=0)
+    lower = tuple(sorted(node for node, seen in reported.items() if 2 * (seen.value or 0) < largest))
+    return (lower, reported) if lower else None
+
+
+def _shown(size: int | None) -> str:
+    return "(not set)" if size is None else size_words(size)
+
+
+def _entries(limit: str, sizes: _Sizes, expected: str) -> tuple[EvidenceEntry, ...]:
+    return tuple(
+        EvidenceEntry(node, seen.where, expected, f"{limit} {_shown(seen.value)}")
+        for node, seen in sorted(sizes.items())
+    )
+
+
+def _unset(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
+    what = "memory" if limit == "max_mem" else "disk space that is free at the start"
+    largest = max((seen.value for seen in sizes.values() if seen.value), default=0)
+    return Finding(
+        title=f"jetstream.{limit} is not set on {listing(nodes)}",
+        detail=f"The server uses 75 % of the {what}, so the limit differs between nodes and changes at each start.",
+        subject=Subject("setting", f"nats.config/jetstream.{limit}"),
+        nodes=nodes,
+        evidence=_entries(limit, sizes, f"{limit} in the jetstream block"),
+        remedies=(
+            copy_key(
+                nodes,
+                f"set {limit} in the jetstream block to one value that suits all nodes",
+                key=f"jetstream.{limit}",
+                model=next((name for name, seen in sizes.items() if seen.value and seen.value == largest), None),
+            ),
+        ),
+    )
+
+
+def _unequal(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
+    largest = max((seen.value or 0 for seen in sizes.values()), default=0)
+    lower = tuple(sorted(node for node, seen in sizes.items() if (seen.value or 0) < largest))
+    return Finding(
+        title=f"jetstream.{limit} on {listing(nodes)} differs from the other nodes",
+        detail="Every replica needs enough space on its node, so the smallest limit restricts the whole cluster.",
+        subject=Subject("setting", f"nats.config/jetstream.{limit}"),
+        nodes=nodes,
+        evidence=_entries(limit, sizes, f"{limit} {_shown(largest)}"),
+        # a lower limit than what is stored or reserved stops a node
+        remedies=(
+            copy_key(
+                lower,
+                f"set {limit} in the jetstream block to {size_setting(largest)}",
+                key=f"jetstream.{limit}",
+                model=next((name for name, seen in sizes.items() if seen.value == largest), None),
+            ),
+        ),
+    )
+
+
+_OVERSHOOT = 1.05
+"""How far above its limit a store can grow: beyond that, the limit was lowered. JS009 reports one that is full."""
+
+
+def _too_small(
+    node: str, seen: Seen[JetStream], configured: tuple[Seen[int | None], ...]
+) -> Iterator[tuple[str, Finding]]:
+    live = seen.value
+    numbers = (
+        (live.max_memory, live.memory, live.reserved_memory),
+        (live.max_storage, live.storage, live.reserved_storage),
+    )
+    for limit, (most, stored, reserved), size in zip(_LIMITS, numbers, configured, strict=True):
+        used, what = max((stored, "stored"), (reserved, "reserved"))
+        if most and used <= most * (_OVERSHOOT if what == "stored" else 1):
+            continue
+        yield (
+            limit,
+            Finding(
+                title=(
+                    f"jetstream.{limit} on {node} is lower than the {what} size"
+                    if most
+                    else f"jetstream.{limit} on {node} is 0, so the node cannot store data"
+                ),
+                detail=_shortage(live, is_file=limit == "max_file", used=used, most=most, is_stored=what == "stored"),
+                subject=Subject("setting", f"nats.config/jetstream.{limit} of {node}"),
+                nodes=(node,),
+                evidence=(
+                    EvidenceEntry(node, seen.where, f"{limit} above {size_words(used)}", f"{limit} {size_words(most)}"),
+                    *_entries(limit, {node: size}, f"{limit} above {size_words(used)}"),
+                ),
+                remedies=(
+                    edit(
+                        "nats.config",
+                        (node,),
+                        f"raise {limit} in the jetstream block above {size_words(used)}",
+                        setting=SettingChange(f"jetstream.{limit}"),
+                    ),
+                ),
+                severity=Severity.ERROR if what == "stored" else None,
+            ),
+        )
+
+
+def _shortage(live: JetStream, *, is_file: bool, used: int, most: int, is_stored: bool) -> str:
+    """Tell what a limit below the stored or reserved size means for the node."""
+    if is_stored:
+        stored = f"The node stores {size_words(used)}, but the limit is {size_words(most)}. It" if used else "The node"
+        return f"{stored} refuses new data, and its replicas fall behind."
+    largest = largest_reservations(live, is_file=is_file)
+    return (
+        f"Streams reserve {size_words(used)}, but the limit is {size_words(most)}. The node refuses new streams with a "
+        f"reservation.{f' {largest}.' if largest else ''}"
+    )
+
+
+@check(
+    "CF004",
+    name="resolver-type",
+    severity=Severity.ERROR,
+    needs=(Kind.NATS_CONFIG,),
+    explained_by=(Because("CF001", Same.NODES), Because("CF006", Same.NODES)),
+)
+def resolver_type(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The account resolver does not have type full, or has no directory.
+
+    What it means: only a full resolver stores all account JWTs on disk and exchanges them with the other nodes. With
+    another type the node has only the preloaded accounts, or forgets the others after a while. Other users cannot log
+    in through this node, and it has no replicas of their streams.
+
+    How it is seen: the resolver block of nats.config.
+
+    What else it could be: a NATS node for messages only, without Symphony.
+
+    By hand: copy the resolver block of another node, and restart. The JWTs arrive from the other nodes within a few
+    minutes, or when they are first used.
+
+    Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` gets an answer from every server.
+    """
+    configs, gaps = known(cluster, lambda node: node.configured("resolver.type", "resolver.dir"))
+    yield from gaps
+    for node, seen in sorted(configs.items()):
+        resolver = seen.value.resolver
+        # without an operator there are no accounts to resolve: what the file lacks then is CF006's
+        if resolver is None and not seen.value.operators:
+            continue
+        if _is_full(seen.value):
+            continue
+        if resolver is None:
+            actual = "no resolver block"
+        elif resolver.kind != "full":
+            actual = f"type {resolver.kind or '(not set)'}"
+        else:
+            actual = "no dir"
+        yield Finding(
+            title=f"{node} does not have a full account resolver: {actual}",
+            detail=f"{node} does not store account JWTs or share them with the other nodes.",
+            subject=Subject("setting", f"nats.config/resolver of {node}"),
+            nodes=(node,),
+            evidence=(
+                EvidenceEntry(
+                    node, resolver.where if resolver is not None else seen.where, "type full, with a dir", actual
+                ),
+            ),
+            remedies=(
+                copy_key(
+                    (node,),
+                    'set the resolver block to { type: full, dir: "accounts", allow_delete: true, '
+                    'interval: "2m", timeout: "1.9s" }, like the other nodes',
+                    key="resolver",
+                    model=next((name for name, each in sorted(configs.items()) if _is_full(each.value)), None),
+                ),
+            ),
+        )
+
+
+def _is_full(config: NatsConfig) -> bool:
+    resolver = config.resolver
+    return resolver is not None and resolver.kind == "full" and resolver.directory is not None

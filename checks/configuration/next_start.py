@@ -1,0 +1,108 @@
+"""Changes in nats.config that take effect at the next start, and separate the node from the others then."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Node,
+    Remedy,
+    Same,
+    Seen,
+    SeparatingSetting,
+    Severity,
+    Subject,
+    check,
+    known,
+    separating_settings,
+)
+
+from ..common.wording import DIVIDED, listing, short_key, verb
+from ..remedies.commands import with_action
+from ..remedies.procedures import restore_by_hand, restore_setting
+
+_IDENTITY = ("operator", "system_account")
+
+_OTHER_IDENTITY = "With another operator or system account it cannot replicate, and it deletes its streams."
+_CONSEQUENCES = {
+    "server_name": "With another name it is a new node: it deletes its replicas, and the former name counts as down.",
+    "cluster.name": "The other nodes refuse routes from a server with a different cluster name, and existing streams "
+    "can get no further replicas.",
+    "cluster.tls": "Servers with TLS and servers without TLS refuse each other's routes.",
+    "operator": _OTHER_IDENTITY,
+    "system_account": _OTHER_IDENTITY,
+}
+
+
+@check(
+    "CF014",
+    name="next-start-separates",
+    severity=Severity.ERROR,
+    needs=(Kind.NATS_CONFIG, Kind.SERVER),
+    explained_by=(*DIVIDED, Because("CF001", Same.NODES), Because("DL003", Same.NODES)),
+)
+def next_start_separates(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node will leave the cluster at its next start, because nats.config was changed.
+
+    What it means: the server still runs with the former file, so the cluster looks healthy. The next restart separates
+    the node from the others, or lets it delete its data.
+
+    How it is seen: server_name, cluster.name, cluster.tls, operator or system_account in nats.config differs from VARZ
+    of the running server. The file was written after the server loaded its configuration. A change of TLS or of the
+    identity is reported if the files of other nodes still have the former value.
+
+    What else it could be: you are changing the value on all nodes. The names of a cluster and of its servers must never
+    change.
+
+    By hand: restore the former value in nats.config before the node restarts.
+
+    Verify: `symphony-doctor ok-to-stop NODE`.
+    """
+    yield from known(cluster, lambda node: node.nats_config)[1]
+    yield from known(cluster, lambda node: node.server)[1]
+    for node in cluster.nodes:
+        found = {each.key: each for each in separating_settings(cluster, node)}
+        identity = tuple(found.pop(key) for key in _IDENTITY if key in found)
+        for changed in (identity, *((each,) for each in found.values())):
+            if changed:
+                yield _finding(cluster, node, changed)
+
+
+def _finding(cluster: Cluster, node: Node, changed: tuple[SeparatingSetting, ...]) -> Finding:
+    keys = [each.key for each in changed]
+    is_identity = keys[0] in _IDENTITY
+    return Finding(
+        title=f"{node.name} will leave the cluster at its next start: {listing(keys)} "
+        f"{verb(len(keys), 'was', 'were')} changed in nats.config",
+        detail=f"{_CONSEQUENCES[keys[0]]} Do not restart {node.name} before you restore the former "
+        f"{verb(len(keys), 'value', 'values')}.",
+        subject=Subject("setting", f"{node.name}/{keys[0]}"),
+        nodes=(node.name,),
+        evidence=tuple(
+            EvidenceEntry(node.name, each.where, short_key(each.running), short_key(each.written)) for each in changed
+        ),
+        remedies=(_restore(cluster, node, changed[0]),),
+        severity=Severity.CRITICAL if is_identity else None,
+    )
+
+
+def _restore(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy:
+    """Restore the former value, which the server still uses."""
+    if changed.key not in {*_IDENTITY, "cluster.tls"}:
+        return restore_setting(node, changed.key, changed.running)
+    others = [each for each in cluster.nodes if each is not node and isinstance(each.nats_config, Seen)]
+    model = next((each.name for each in others if not separating_settings(cluster, each)), None)
+    if changed.key in _IDENTITY:
+        former = f"the values of {model}" if model else "the former values"
+        return restore_by_hand(node, "operator, system_account and resolver_preload", former)
+    by_hand = restore_by_hand(node, changed.key, f"the value of {model}" if model else "the former value")
+    if model is None:
+        return by_hand
+    return with_action(
+        by_hand, "config.set", "nats.config", (node.name,), key=changed.key, operation="copy", value=model
+    )

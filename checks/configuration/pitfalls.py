@@ -1,0 +1,82 @@
+"""nats.config says one thing and the server reads another."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    ConfigPitfall,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Same,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.wording import listing
+from ..remedies.commands import DURATION, configure, edit
+
+
+@check(
+    "CF010",
+    name="config-pitfall",
+    severity=Severity.WARNING,
+    needs=(Kind.NATS_CONFIG,),
+    explained_by=(Because("RT004", Same.NODES), Because("CF001", Same.NODES)),
+)
+def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """nats.config contains a value that the server interprets in an unexpected way.
+
+    What it means: the server starts without a warning, but with an unintended setting.
+
+    How it is seen: the doctor parses nats.config like the server. Without quotes, an interval of 2m is 2,000,000
+    seconds. If a key is set twice, the last value counts; if two keys differ only in case, the result is random. The
+    server ignores keys of the resolver block that are unknown or not in lower case. Without server_name, a server is a
+    new peer after every start. Sizes such as 10G are not reported.
+
+    What else it could be: a file that no server uses.
+
+    By hand: change the value as the remedy shows, on every node, and restart one node at a time.
+
+    Verify: `symphony-doctor run` shows no CF010.
+    """
+    configs, gaps = known(cluster, lambda node: node.nats_config)
+    yield from gaps
+    found: dict[tuple[str, str, str], dict[str, ConfigPitfall]] = {}
+    for node, seen in sorted(configs.items()):
+        if seen.value.unknown:
+            yield Gap(node, seen.value.unresolved)
+        for pitfall in seen.value.pitfalls:
+            # a cluster block without others in it forms no cluster: a name is not needed yet
+            if pitfall.key == "server_name" and pitfall.written.startswith("no ") and cluster.size < 2:  # noqa: PLR2004
+                continue
+            found.setdefault((pitfall.key, pitfall.read, pitfall.advice), {})[node] = pitfall
+    for (key, read, advice), by_node in sorted(found.items()):
+        nodes = tuple(by_node)
+        first = by_node[nodes[0]]
+        yield Finding(
+            title=f"{key} in nats.config has an unintended effect on {listing(nodes)}",
+            detail=f"nats.config contains {first.written}. The server uses {read}.",
+            subject=Subject("setting", f"nats.config/{key}"),
+            nodes=nodes,
+            evidence=tuple(
+                EvidenceEntry(node, pitfall.where, advice, f"{pitfall.written}: the server uses {read}")
+                for node, pitfall in by_node.items()
+            ),
+            remedies=(_quoted(nodes, key, advice, first),),
+        )
+
+
+def _quoted(nodes: tuple[str, ...], key: str, advice: str, pitfall: ConfigPitfall) -> Remedy:
+    """Put a duration into quotes: what is meant is certain there, and nowhere else."""
+    change = f"for {key}, {advice}"
+    if not DURATION.fullmatch(pitfall.written):
+        return edit("nats.config", nodes, change, setting=SettingChange(key))
+    return configure("nats.config", nodes, change, key=key, operation="set", value=pitfall.written)

@@ -1,0 +1,215 @@
+"""Ports: what the nodes of one host may not share."""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+from msgspec import Struct
+from symphony_doctor.api import (
+    LOOPBACK_HOSTS,
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Mapping,
+    Missing,
+    NatsConfig,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    SymphonyConfig,
+    check,
+    known,
+)
+
+from ..common.route_targets import host_of
+from ..common.wording import listing
+from ..remedies.commands import configure, edit
+
+_DEFAULT_UI_PORT = 8080
+
+
+_KEYS = {"client": "port", "WebSocket": "websocket.port"}
+
+
+class _Port(Struct, frozen=True):
+    what: str
+    host: str | None
+    port: int
+    where: str
+
+
+_LISTENING = tuple(f"{block}{key}" for block in ("", "websocket.", "cluster.") for key in ("host", "port", "listen"))
+
+
+@check(
+    "CF007",
+    name="port-clash",
+    severity=Severity.ERROR,
+    needs=(Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG),
+    explained_by=(Because("CF006", Same.NODES),),
+)
+def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Two nodes on one host use the same port, or a node uses a port twice.
+
+    What it means: the node that starts later stops, or runs without that port ('When all instances run on the same
+    host, each must use different ports', specification).
+
+    How it is seen: the client, WebSocket, route and UI ports in both files of every node, compared between nodes on one
+    host. Nodes are on one host if all their routes lead to this machine, if the other nodes use one host name for both,
+    or if both listen on one address. Nodes on different hosts may use the same ports.
+
+    What else it could be: two directories of the same node, such as an old copy.
+
+    By hand: set another port in the files of one node, and for a route port also in the routes of all others. Then
+    restart it.
+
+    Verify: `ss -ltn` on that host shows every port once, and `symphony-doctor run` shows no CF007.
+    """
+    nats, gaps = known(cluster, lambda node: node.configured("cluster.routes", *_LISTENING))
+    yield from gaps
+    symphony, gaps = known(cluster, lambda node: node.symphony_config)
+    yield from gaps
+    configs = {node: seen.value for node, seen in nats.items()}
+    together = _all_on_one_host([_configured(config) for config in configs.values()])
+    told = {node: _told_hosts(cluster, node) for node in configs}
+    listening = {node: _listen_hosts(config) for node, config in configs.items()}
+    sockets = {node: _sockets(cluster, node) for node in configs}
+    ports = {node: [*_nats_ports(config)] for node, config in configs.items()}
+    for node in configs.keys() & symphony.keys():
+        ports[node].append(_ui_port(symphony[node].value))
+    clashes: dict[int, dict[str, _Port]] = {}
+    for one, other in combinations(configs, 2):
+        if not (together or told[one] & told[other] or listening[one] & listening[other]):
+            continue
+        if sockets[one] & sockets[other]:
+            continue  # both servers listen there, so they are on different hosts
+        for mine in ports[one]:
+            for theirs in ports[other]:
+                if mine.port == theirs.port and (mine.host is None or theirs.host in {None, mine.host}):
+                    clashes.setdefault(mine.port, {}).update({one: mine, other: theirs})
+    used = {port.port for each in ports.values() for port in each}
+    yield from _used_twice(ports, used)
+    for number, clashing in sorted(clashes.items()):
+        is_down = {node.name for node in cluster.nodes if not node.is_up}
+        yield _clash(number, clashing, _free(number, used), is_down)
+
+
+def _free(above: int, used: set[int]) -> int:
+    return next(each for each in range(above + 1, 65536) if each not in used)
+
+
+def _used_twice(ports: Mapping[str, list[_Port]], used: set[int]) -> Iterator[Finding]:
+    for node, every in sorted(ports.items()):
+        for one, other in combinations(every, 2):
+            if one.port == other.port and (one.host == other.host or None in {one.host, other.host}):
+                yield _twice(node, one, other, _free(one.port, used))
+
+
+def _twice(node: str, one: _Port, other: _Port, free: int) -> Finding:
+    return Finding(
+        title=f"{node} uses port {one.port} twice ({one.what} and {other.what})",
+        detail="Its server cannot start with this configuration.",
+        subject=Subject("setting", f"port {one.port} of {node}"),
+        nodes=(node,),
+        evidence=tuple(
+            EvidenceEntry(node, port.where, "a unique port", f"{port.what} port {port.port}") for port in (one, other)
+        ),
+        remedies=(_move(node, other, f"set another {other.what} port, such as {free}", free),),
+    )
+
+
+def _move(node: str, port: _Port, change: str, free: int) -> Remedy:
+    """Give a node another port: by an action where no other file names the port."""
+    if port.what in _KEYS:
+        return configure("nats.config", (node,), change, key=_KEYS[port.what], operation="set", value=str(free))
+    return edit(
+        "symphony.config" if port.what == "UI" else "nats.config",
+        (node,),
+        change + (", and change it in the routes of the other nodes" if port.what == "route" else ""),
+    )
+
+
+def _clash(number: int, ports: dict[str, _Port], free: int, is_down: set[str]) -> Finding:
+    nodes = tuple(sorted(ports))
+    kinds = sorted({port.what for port in ports.values()})
+    # the one that lost the port gets another one
+    loser = max(nodes, key=lambda node: (node in is_down, node))
+    moved = ports[loser]
+    return Finding(
+        title=f"{listing(nodes)} use the same port {number} on one host ({listing(kinds)})",
+        detail="Only one of them can listen on this port. The node that starts later fails.",
+        subject=Subject("setting", f"port {number}"),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(node, port.where, "a unique port", f"{port.what} port {number}")
+            for node, port in sorted(ports.items())
+        ),
+        remedies=(
+            _move(loser, moved, f"set a {moved.what} port that no other node on this host uses, such as {free}", free),
+        ),
+    )
+
+
+def _nats_ports(config: NatsConfig) -> Iterator[_Port]:
+    listeners = (
+        ("client", config.client),
+        ("WebSocket", config.websocket),
+        ("route", config.cluster.listen if config.cluster else None),
+    )
+    for what, listen in listeners:
+        if listen is not None and listen.port > 0:
+            yield _Port(what, listen.host, listen.port, listen.where)
+
+
+def _ui_port(config: SymphonyConfig) -> _Port:
+    where = next((each.where for each in config.settings if each.path == ("network", "uiport")), config.path)
+    return _Port("UI", None, config.ui_port or _DEFAULT_UI_PORT, where)
+
+
+def _configured(config: NatsConfig) -> frozenset[tuple[str, int]]:
+    routes = config.cluster.routes if config.cluster else ()
+    return frozenset((route.host.lower(), route.port) for route in routes)
+
+
+def _sockets(cluster: Cluster, name: str) -> frozenset[tuple[str, int]]:
+    """Return the addresses that the running server of a node listens on."""
+    node = cluster.node(name)
+    if node is None or isinstance(node.server, Missing):
+        return frozenset()
+    server = node.server.value
+    listeners = ((server.client_host, server.client_port), (server.cluster_host, server.cluster_port))
+    return frozenset((host, port) for host, port in listeners if port)
+
+
+def _all_on_one_host(routes: list[frozenset[tuple[str, int]]]) -> bool:
+    """Return whether the routes of all nodes lead to this machine, or to several ports of one host."""
+    every = frozenset[tuple[str, int]]().union(*routes)
+    hosts = {host for host, _ in every}
+    # one address alone may be a list that was copied to the very node it leads to
+    return all(routes) and (hosts <= LOOPBACK_HOSTS or (len(hosts) == 1 and len(every) > 1))
+
+
+def _told_hosts(cluster: Cluster, name: str) -> frozenset[str]:
+    """Return the hosts at which the others' routes find a node: of loopback every host has its own."""
+    return (
+        frozenset(
+            host_of(route.address).lower()
+            for node in cluster.nodes
+            if isinstance(node.configured_routes, Seen)
+            for route in node.configured_routes.value
+            if route.targets == (name,)
+        )
+        - LOOPBACK_HOSTS
+    )
+
+
+def _listen_hosts(config: NatsConfig) -> frozenset[str]:
+    """Return the addresses that a node listens on for others."""
+    listeners = (config.client, config.cluster.listen if config.cluster else None)
+    return frozenset(each.host for each in listeners if each is not None and each.host) - LOOPBACK_HOSTS

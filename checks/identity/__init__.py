@@ -1,0 +1,1 @@
+"""Checks of the operator and the system account."""

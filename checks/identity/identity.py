@@ -1,0 +1,298 @@
+"""The cryptographic identity: one operator, one system account, one set of preloaded accounts."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    Evidence,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    OperatorIdentity,
+    Reason,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    groups,
+    known,
+)
+
+from ..common.wording import differing, listing, plural, short_key, side_by_side, token_words, usual, verb
+from ..remedies.commands import READ_ALL
+from ..remedies.identities import group_to_keep, has_unknown_data, join_arguments, share_identity, source_of, weight
+
+_WIZARD = Because("ID004", Same.NODES)
+_UNSAVED = Because("DL001", Same.CLUSTER)
+"""Streams that the next start would destroy: the procedure that saves them gives all nodes one identity."""
+
+_REJECTIONS: dict[Reason | None, str] = {
+    Reason.IDENTITY_REFUSED: "the user is rejected",
+    Reason.NOT_SYSTEM_ACCOUNT: "the user is not of its system account",
+}
+
+
+@check(
+    "ID001",
+    name="operator-mismatch",
+    severity=Severity.CRITICAL,
+    needs=(Kind.OPERATOR,),
+    explained_by=(_UNSAVED, _WIZARD),
+    compares=True,
+)
+def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The nodes have different operators: split brain.
+
+    What it means: the nodes have different trust roots. They do not accept each other's accounts and do not replicate
+    (specification, Troubleshooting: Split brain).
+
+    How it is seen: the operator's public key in VARZ of each running server, else in nats.config.
+
+    What else it could be: a directory of another cluster was given to --node.
+
+    By hand: keep the identity of the node that has the data. Stop each other node, move its accounts/ aside, copy
+    accounts/, symphony.config and nats.config there, adjust the networking, and start it.
+
+    Verify: `symphony-doctor run` shows no ID001, and ROUTEZ of every server lists all others.
+    """
+    values, gaps = known(cluster, lambda node: node.operator)
+    yield from gaps
+    grouped = groups(values, lambda operator: frozenset(operator.keys))
+    if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
+        return
+    kept = group_to_keep(cluster, grouped)
+    others = tuple(sorted(set(values) - set(kept)))
+    odd = others if len(grouped[0]) > len(grouped[1]) else differing(grouped)
+    shown = {node: ", ".join(_operator_words(seen.value)) for node, seen in values.items()}
+    yield Finding(
+        title=f"The nodes have {len(grouped)} different operators and no common trust root",
+        detail="They cannot replicate data or authenticate each other's accounts (split brain).",
+        subject=Subject("cluster", "operator"),
+        nodes=odd,
+        evidence=side_by_side(values, shown, usual(grouped, shown)),
+        remedies=(share_identity(cluster, kept, others),),
+    )
+
+
+def _operator_words(operator: OperatorIdentity) -> list[str]:
+    return [token_words(token) for token in operator.tokens] or [short_key(key) for key in operator.keys]
+
+
+@check(
+    "ID002",
+    name="system-account-mismatch",
+    severity=Severity.CRITICAL,
+    needs=(Kind.SYSTEM_ACCOUNT,),
+    explained_by=(_UNSAVED, _WIZARD, Because("ID001", Same.NODES)),
+    compares=True,
+)
+def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The nodes have different system accounts: JetStream cannot form one meta group.
+
+    What it means: Raft groups use the system account. Servers with different system accounts stay connected, but never
+    elect a common leader: split brain.
+
+    How it is seen: system_account in VARZ of each running server, else in nats.config, else in the
+    operator's JWT.
+
+    What else it could be: a directory of another cluster was given to --node.
+
+    By hand: set system_account to the account whose meta group knows the streams. With another account, a server
+    creates a new meta group and deletes every stream 30 s after its start.
+
+    Verify: `nats server report jetstream` shows one meta leader for all nodes.
+    """
+    values, gaps = known(cluster, lambda node: node.system_account)
+    yield from gaps
+    grouped = groups(values, lambda account: account)
+    if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
+        return
+    kept = group_to_keep(cluster, grouped)
+    others = tuple(sorted(set(values) - set(kept)))
+    odd = others if len(grouped[0]) > len(grouped[1]) else differing(grouped)
+    shown = {node: short_key(seen.value) for node, seen in values.items()}
+    yield Finding(
+        title=f"{listing(odd)} {verb(len(odd), 'has', 'have')} a different system account",
+        detail="Nodes with different system accounts cannot form one JetStream meta group (split brain).",
+        subject=Subject("cluster", "system_account"),
+        nodes=odd,
+        evidence=side_by_side(values, shown, usual(grouped, shown)),
+        remedies=(share_identity(cluster, kept, others),),
+    )
+
+
+@check(
+    "ID004",
+    name="wizard-per-node",
+    severity=Severity.CRITICAL,
+    needs=(Kind.OPERATOR, Kind.SYSTEM_ACCOUNT),
+    explained_by=(_UNSAVED,),
+    compares=True,
+)
+def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The setup wizard ran separately on a node: its identity differs from the other nodes.
+
+    What it means: each run of the wizard creates its own operator, accounts, seeds and storage salt. Nodes that were
+    set up this way cannot replicate or authenticate each other's accounts (specification, Setting Up a Cluster).
+
+    How it is seen: a node shares neither its operator, nor its system account, nor a preloaded account
+    with any other node.
+
+    What else it could be: a directory of another cluster was given to --node.
+
+    By hand: keep the identity of the node that has the data, even if most nodes have another identity. Stop each other
+    node, move its storage/ and accounts/ aside, copy accounts/, symphony.config and nats.config there, adjust the
+    networking, and start it. Back up streams that only the other nodes have before, and restore them afterwards. With
+    the node that has the data as the first one, `symphony-doctor join` does all of this and keeps its streams.
+
+    Verify: `symphony-doctor run` shows none of ID001 to ID004.
+    """
+    operators, gaps = known(cluster, lambda node: node.operator)
+    yield from gaps
+    systems, gaps = known(cluster, lambda node: node.system_account)
+    yield from gaps
+    identities = {
+        node.name: frozenset({*operators[node.name].value.keys, systems[node.name].value, *_preloaded(node)})
+        for node in cluster.nodes
+        if node.name in operators and node.name in systems
+    }
+    grouped = _related(identities)
+    if len(grouped) < 2:  # noqa: PLR2004 - one group is one identity
+        return
+    kept = group_to_keep(cluster, grouped)
+    model = source_of(cluster, kept)
+    odd = tuple(sorted(set(identities) - set(kept)))
+    yield Finding(
+        title=f"The setup wizard ran separately on {listing(odd)}: the cluster has {len(grouped)} identities",
+        detail=(
+            f"Operator, system account and preloaded accounts of {listing(odd)} all differ from those of "
+            f"{listing(kept)}. {_why_kept(cluster, kept, odd, model)}"
+        ),
+        subject=Subject("cluster", "identity"),
+        nodes=odd,
+        evidence=tuple(
+            EvidenceEntry(
+                node,
+                operators[node].where,
+                ", ".join(_operator_words(operators[model].value)),
+                f"{', '.join(_operator_words(operators[node].value))}, system account {short_key(systems[node].value)}",
+            )
+            for node in sorted(identities)
+        ),
+        remedies=(share_identity(cluster, kept, odd), *_join(cluster, model)),
+    )
+
+
+@check(
+    "ID007",
+    name="identity-rejected",
+    severity=Severity.CRITICAL,
+    needs=(Kind.SERVER,),
+    explained_by=(
+        _UNSAVED,
+        *(Because(code, Same.CLUSTER) for code in ("ID004", "ID001", "ID002", "ID003", "ID005", "ID006", "CF008")),
+        *(Because(code, Same.NODES) for code in ("AC001", "AC002", "AC003", "AC009", "CF004", "CF006")),
+    ),
+    compares=True,
+)
+def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node rejects a user that other nodes accept.
+
+    What it means: the nodes have different operators or accounts, so they cannot authenticate each other's users
+    (specification, Troubleshooting: Split brain). The usual cause is a setup wizard that ran on each node.
+
+    How it is seen: the doctor makes a user from a seed in symphony.config, and logs in to every node. A node with
+    another system account may accept a system user, but as an ordinary one.
+
+    What else it could be: the account has a new signing key, and its JWT has not reached that node yet.
+
+    By hand: compare the operator and the accounts in nats.config of all nodes. Do not replace an identity before you
+    know which node has the data.
+
+    Verify: `symphony-doctor run` shows no ID007.
+    """
+    results = {node.name: _login(node) for node in cluster.nodes}
+    rejected = {
+        name: each for name, each in results.items() if isinstance(each, Missing) and each.reason in _REJECTIONS
+    }
+    accepted = [name for name, each in results.items() if isinstance(each, Seen)]
+    lacking = (name for name in results if not (accepted and name in rejected))
+    yield from (Gap(name, each) for name in lacking if isinstance(each := results[name], Missing))
+    if not rejected or not accepted:
+        return
+    yield Finding(
+        title=f"{listing(rejected)} {verb(len(rejected), 'rejects', 'reject')} the identity of {listing(accepted)}",
+        detail="The nodes cannot authenticate each other's users (split brain).",
+        subject=Subject("cluster", "login"),
+        nodes=tuple(rejected),
+        evidence=tuple(
+            EvidenceEntry(name, each.where, "the same access", _REJECTIONS[each.reason])
+            for name, each in rejected.items()
+        ),
+        remedies=(Remedy("Compare the identities of all nodes. The one to keep depends on their data", (READ_ALL,)),),
+    )
+
+
+def _login(node: Node) -> Evidence[object]:
+    """Return the response to a user of the doctor. The monitoring port responds whatever the identity."""
+    if isinstance(node.server, Missing) and node.server.reason in _REJECTIONS:
+        return node.server
+    if isinstance(node.ping, Seen) or node.ping.reason in _REJECTIONS:
+        return node.ping
+    return node.server
+
+
+def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
+    """Return the command that does the same, with its plan first."""
+    places = join_arguments(cluster, primary)
+    if places is None:
+        return ()
+    return (
+        Remedy(
+            f"Use `symphony-doctor join` to give all nodes the identity and data of {primary}. Check its plan first",
+            (Command(("symphony-doctor", "join", *places, "--dry-run")),),
+        ),
+    )
+
+
+def _why_kept(cluster: Cluster, kept: tuple[str, ...], odd: tuple[str, ...], model: str) -> str:
+    unknown = has_unknown_data(cluster, (*kept, *odd))
+    if unknown:
+        return (
+            f"The doctor could not read the data of {listing(unknown)}. Do not replace an identity before you know it."
+        )
+    held, others = weight(cluster, kept), weight(cluster, odd)
+    if held[:2] == others[:2] and held > others:
+        return f"Keep the identity of {model}, which has the most messages."
+    if held > others:
+        return f"Keep the identity of {model}, which has the most data ({plural(held[1], 'stream')})."
+    if 2 * len(kept) > len(kept) + len(odd):
+        return f"Keep the identity of {model}, which most nodes have."
+    if held[1]:
+        return f"The other nodes have as much data as {model} ({plural(held[1], 'stream')}). Choose with care."
+    return "The doctor found no data. Keep the identity of the node that was set up first."
+
+
+def _preloaded(node: Node) -> frozenset[str]:
+    return frozenset(entry.account for entry in node.preload.value) if isinstance(node.preload, Seen) else frozenset()
+
+
+def _related(identities: dict[str, frozenset[str]]) -> list[tuple[str, ...]]:
+    """Group nodes that share any identity, directly or through another node."""
+    related: list[tuple[set[str], set[str]]] = []
+    for node, found in identities.items():
+        nodes, keys = {node}, set(found)
+        for group in [group for group in related if group[1] & keys]:
+            related.remove(group)
+            nodes |= group[0]
+            keys |= group[1]
+        related.append((nodes, keys))
+    return sorted((tuple(sorted(nodes)) for nodes, _ in related), key=lambda nodes: (-len(nodes), nodes))

@@ -1,0 +1,106 @@
+"""The accounts that every node preloads."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Preloaded,
+    Remedy,
+    Same,
+    Severity,
+    Subject,
+    Token,
+    check,
+    groups,
+    known,
+)
+
+from ..common.wording import DIVIDED, differing, listing, model_of, short_key, side_by_side, token_words, usual
+from ..remedies.commands import edit, with_action
+
+
+@check(
+    "ID003",
+    name="preload-mismatch",
+    severity=Severity.CRITICAL,
+    needs=(Kind.PRELOAD,),
+    explained_by=(
+        *DIVIDED,
+        Because("CF006", Same.NODES),
+        Because("ID005", Same.NODES),
+        Because("CF014", Same.NODES),
+    ),
+    compares=True,
+)
+def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """resolver_preload differs between nodes.
+
+    What it means: after its next start, a node uses different rights for the system or Symphony account, or does not
+    know the account (specification, Troubleshooting: Split brain).
+
+    How it is seen: the keys and the digests of the JWTs in resolver_preload of every nats.config.
+
+    What else it could be: a reissued JWT that was not copied to all nodes yet.
+
+    By hand: copy resolver_preload from the node with the newest JWTs and restart one node at a time.
+
+    Verify: `symphony-doctor run` with all nodes' directories.
+    """
+    values, gaps = known(cluster, lambda node: node.preload)
+    yield from gaps
+    grouped = groups(values, _preloaded)
+    if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
+        return
+    odd = differing(grouped)
+    shown = {node: _preload_words(seen.value) for node, seen in values.items()}
+    yield Finding(
+        title=f"resolver_preload differs on {listing(odd)}",
+        detail="The preloaded accounts and their JWTs must be identical on all nodes.",
+        subject=Subject("cluster", "resolver_preload"),
+        nodes=odd,
+        evidence=side_by_side(values, shown, usual(grouped, shown)),
+        remedies=(
+            _copied(
+                edit(
+                    "nats.config",
+                    odd,
+                    f"copy resolver_preload from {model_of(grouped) or 'the node with the newest JWTs'}",
+                ),
+                model_of(grouped),
+                odd,
+            ),
+        ),
+    )
+
+
+def _copied(remedy: Remedy, model: str | None, nodes: tuple[str, ...]) -> Remedy:
+    """Return the remedy with the action that does it, where it is known which node is right."""
+    if model is None:
+        return remedy
+    return with_action(
+        remedy, "config.copy-identity", "nats.config", nodes, key="resolver_preload", operation="copy", value=model
+    )
+
+
+def _preloaded(entries: tuple[Preloaded, ...]) -> object:
+    return frozenset(
+        (entry.account, entry.token.digest if isinstance(entry.token, Token) else entry.token.detail)
+        for entry in entries
+    )
+
+
+def _preload_words(entries: tuple[Preloaded, ...]) -> str:
+    return (
+        "; ".join(
+            f"{token_words(entry.token)}, digest {entry.token.digest[:8]}"
+            if isinstance(entry.token, Token)
+            else f"{short_key(entry.account)} ({entry.token.reason})"
+            for entry in sorted(entries, key=lambda entry: entry.account)
+        )
+        or "no accounts"
+    )

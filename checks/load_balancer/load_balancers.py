@@ -1,0 +1,294 @@
+"""Load balancers: browsers kept on one node, WebSockets and NATS passed on."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Forwarding,
+    Gap,
+    Iterator,
+    Kind,
+    Layer,
+    Missing,
+    Node,
+    Obstacle,
+    Seen,
+    Service,
+    SettingChange,
+    Severity,
+    State,
+    Subject,
+    Wrapper,
+    check,
+)
+
+from ..common.wording import listing, verb
+from ..remedies.commands import edit
+from .common import LABELS, SOURCE, PoolInFile, addresses, change, pools_of
+
+_AFFINITY = {
+    "nginx": "ip_hash",
+    "HAProxy": "balance source",
+    "Caddy": "lb_policy ip_hash",
+    "Traefik": "sticky: { cookie: {} }",
+    LABELS: "loadbalancer.sticky.cookie=true",
+}
+"""What keeps a client on one server, by program."""
+
+_AS_TCP = {
+    "nginx": ("a stream block", "move it into a stream block, with its upstream"),
+    "HAProxy": ("mode tcp", "set mode tcp, in the frontend as well"),
+    "Caddy": ("a layer4 block", "forward it in a layer4 block, which needs the plugin of that name"),
+    "Traefik": ("a tcp service", "move the router and the service from http to tcp"),
+    LABELS: ("a label traefik.tcp", "use labels of traefik.tcp for the NATS port, and label the port of each service"),
+}
+"""What forwards plain TCP, and how to get there."""
+
+
+@check(
+    "LB002",
+    name="lb-websocket-not-sticky",
+    severity=Severity.ERROR,
+    needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS),
+)
+def lb_websocket_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A load balancer distributes WebSocket connections without session affinity.
+
+    What it means: a browser that reconnects may reach another node than the one with its session (specification,
+    WebSocket Traffic: sticky sessions).
+
+    How it is seen: in nginx, the upstream with the WebSocket ports has neither ip_hash nor sticky, nor a hash of the
+    client address or a cookie. In HAProxy it has neither balance source nor stick on, nor a cookie with a value for
+    each server. An upstream with one active server is not reported.
+
+    What else it could be: another load balancer in front of this one already provides affinity. If it hides client
+    addresses, ip_hash sends all clients to one node; use a hash of $http_x_forwarded_for instead.
+
+    By hand: add ip_hash to the upstream (nginx), or balance source to the backend (HAProxy). Then reload.
+
+    Verify: connect twice from one machine. `nats server report connections` shows both connections on one server.
+    """
+    pools, gaps = pools_of(cluster, Service.WEBSOCKET)
+    yield from gaps
+    for placed in pools:
+        pool, affinity = placed.pool, placed.pool.affinity
+        at_work = addresses(tuple(each for each in pool.servers if not (each.backup or each.unused)))
+        if isinstance(affinity, Seen) or (len(at_work) < 2 and not pool.open_ended):  # noqa: PLR2004 - a choice of two
+            continue
+        if not affinity.is_absence or len(at_work) < 2:  # noqa: PLR2004
+            yield Gap(None, affinity if not affinity.is_absence else Missing(State.UNREADABLE, pool.open_ended))
+            continue
+        line = _AFFINITY[placed.program]
+        if placed.program == "nginx" and any(each.layer is Layer.TCP for each in pool.used_by):
+            line = "hash $remote_addr consistent"
+        what = f"add `{line}` to keep each client on one node"
+        if placed.program == LABELS:
+            # Traefik ignores a service while its labels differ between containers, as they do until the last is new
+            what += ", and give the service and its router new names, so that the old ones serve until then"
+        yield Finding(
+            title=f"{pool.title} distributes WebSocket connections without session affinity",
+            detail="A browser that reconnects may reach a node that does not have its session.",
+            subject=Subject("setting", placed.name),
+            nodes=(),
+            evidence=(EvidenceEntry(SOURCE, affinity.where or pool.where, line, affinity.why),),
+            remedies=(change(placed, affinity.where or pool.where, what),),
+        )
+
+
+@check(
+    "LB003",
+    name="lb-websocket-upgrade",
+    severity=Severity.ERROR,
+    needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS),
+)
+def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A load balancer does not forward WebSocket handshakes to the nodes.
+
+    What it means: the node receives an ordinary HTTP request and refuses it with status 400. The user interface loads
+    but does not connect (specification, Load Balancing: HTTP/1.1, and the headers Upgrade and Connection).
+
+    How it is seen: for each proxy_pass to a WebSocket port, the doctor reads proxy_http_version and the effective
+    proxy_set_header lines. A block with its own proxy_set_header lines inherits none. The doctor evaluates maps for a
+    handshake. HAProxy forwards handshakes by default, unless http-request rules remove the headers. Also reported is
+    TLS toward ports without TLS, and the PROXY protocol (send-proxy, proxy_protocol) if the nodes do not expect it.
+    With websocket.same_origin, the nodes refuse every page that the load balancer shows with https.
+
+    What else it could be: nginx 1.29.7 or newer uses HTTP/1.1 by default and does not need proxy_http_version.
+    nats-server 2.15 also accepts a handshake in HTTP/1.0.
+
+    By hand: in that location set proxy_http_version 1.1, proxy_set_header Upgrade $http_upgrade and
+    proxy_set_header Connection "upgrade"; reload.
+
+    Verify: `curl -sk -o /dev/null -w '%{http_code}' --http1.1 -H 'Connection: Upgrade' -H 'Upgrade: websocket' -H
+    'Sec-WebSocket-Version: 13' -H 'Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==' -m 3 URL` prints 101.
+    """
+    pools, gaps = pools_of(cluster, Service.WEBSOCKET)
+    yield from gaps
+    for placed in pools:
+        if not placed.pool.used_by:
+            why = f"no server in {placed.path} forwards to {placed.pool.title}"
+            yield Gap(None, Missing(State.ABSENT, why, placed.pool.where))
+        for forwarding in _over_http(placed):
+            if isinstance(forwarding.obstacles, Missing):
+                yield Gap(None, forwarding.obstacles)
+            elif forwarding.obstacles.value:
+                yield _no_upgrade(placed, forwarding, forwarding.obstacles.value)
+        yield from _unexpected(cluster, placed, has_tls=_has_websocket_tls(cluster))
+    if any(_over_http(placed) for placed in pools):
+        yield from _same_origin(cluster)
+
+
+def _same_origin(cluster: Cluster) -> Iterator[Finding]:
+    """Report nodes that compare the page's address with their own: that is https behind a load balancer with TLS."""
+    strict = {
+        node.name: setting.where
+        for node in cluster.nodes
+        if isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls
+        for setting in node.nats_config.value.settings
+        if setting.path == ("websocket", "same_origin") and setting.shown == "true"
+    }
+    if strict:
+        change = "replace websocket.same_origin by allowed_origins with the public address, such as https://HOST"
+        yield Finding(
+            title=f"websocket.same_origin on {listing(strict)} refuses browsers behind a load balancer",
+            detail="The load balancer ends TLS, so the address of the page (https) is never that of the node (http).",
+            subject=Subject("setting", "nats.config/websocket.same_origin"),
+            nodes=tuple(strict),
+            evidence=tuple(
+                EvidenceEntry(node, where, "allowed_origins", "same_origin") for node, where in strict.items()
+            ),
+            remedies=(edit("nats.config", strict, change, setting=SettingChange("websocket.same_origin")),),
+            severity=Severity.WARNING,
+        )
+
+
+def _over_http(placed: PoolInFile) -> list[Forwarding]:
+    return [each for each in placed.pool.used_by if each.layer is Layer.HTTP]
+
+
+def _no_upgrade(placed: PoolInFile, forwarding: Forwarding, found: tuple[Obstacle, ...]) -> Finding:
+    if placed.program == "HAProxy":
+        what = f"remove the rules that change the handshake ({listing(each.actual for each in found)})"
+    else:
+        what = f"forward the handshake with {listing(each.expected for each in found)}"
+    headers = any("proxy_http_version" not in each.expected for each in found)
+    return Finding(
+        title=f"{forwarding.title} does not forward WebSocket handshakes",
+        detail="The nodes refuse the requests with 400 Bad Request. The user interface loads but does not connect."
+        if headers
+        else "WebSocket needs HTTP/1.1 (RFC 6455). Only some servers also accept HTTP/1.0.",
+        subject=Subject("setting", f"{placed.path}: {forwarding.title}"),
+        nodes=(),
+        evidence=tuple(EvidenceEntry(SOURCE, each.where, each.expected, each.actual) for each in found),
+        remedies=(change(placed, found[0].where, what),),
+    )
+
+
+@check(
+    "LB004",
+    name="lb-nats-not-passthrough",
+    severity=Severity.WARNING,
+    needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS),
+)
+def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A load balancer forwards NATS client ports as HTTP instead of TCP.
+
+    What it means: NATS does not use HTTP: the server sends first, but the load balancer waits for a request. Extensions
+    and NATS clients cannot connect (specification, NATS Client Traffic).
+
+    How it is seen: a proxy_pass of nginx inside http, or a backend of HAProxy in mode http, that leads to the nodes'
+    client ports. Also a TCP router of Traefik that waits for a TLS handshake (HostSNI with a name, or tls.passthrough),
+    while the nodes do not use handshake_first. Also TLS or the PROXY protocol toward nodes that do not expect it.
+
+    What else it could be: the upstream should use the WebSocket ports.
+
+    By hand: move the upstream and its server into a stream block (nginx), or set mode tcp (HAProxy). Then reload.
+
+    Verify: `nats --server nats://LOADBALANCER:4222 server check connection` with any credentials returns OK.
+    """
+    pools, gaps = pools_of(cluster, Service.NATS)
+    yield from gaps
+    for placed in pools:
+        wrong = _over_http(placed)
+        waiting = [each for each in placed.pool.used_by if each.needs_tls]
+        if waiting and not any(map(_may_begin_with_tls, cluster.nodes)):
+            yield _waits_for_tls(placed, waiting)
+        if not wrong:
+            yield from _unexpected(cluster, placed, has_tls=any(map(_may_begin_with_tls, cluster.nodes)))
+        if not wrong:
+            continue
+        nginx = placed.program == "nginx"
+        expected, what = _AS_TCP[placed.program]
+        yield Finding(
+            title=f"{placed.pool.title} forwards NATS client ports as HTTP",
+            detail="NATS does not use HTTP, so no client can connect through this load balancer.",
+            subject=Subject("setting", placed.name),
+            nodes=(),
+            evidence=tuple(
+                EvidenceEntry(
+                    SOURCE,
+                    each.where,
+                    expected,
+                    f"{each.title}, in {'mode http' if placed.program == 'HAProxy' else 'http'}",
+                )
+                for each in wrong
+            ),
+            remedies=(change(placed, wrong[0].where if nginx else placed.pool.where, what),),
+        )
+
+
+_SWITCHES = {
+    ("nginx", Wrapper.TLS): "use http:// in proxy_pass, or remove proxy_ssl",
+    ("nginx", Wrapper.PROXY): "remove proxy_protocol from this server",
+    ("HAProxy", Wrapper.TLS): "remove ssl from the server lines",
+    ("HAProxy", Wrapper.PROXY): "remove send-proxy from the server lines",
+}
+
+
+def _unexpected(cluster: Cluster, placed: PoolInFile, *, has_tls: bool | None) -> Iterator[Finding]:
+    """Report what a load balancer puts around the traffic and the nodes do not expect: they close the connections."""
+    for forwarding in placed.pool.used_by:
+        for wrapper, where in forwarding.wrappers:
+            if has_tls is False if wrapper is Wrapper.TLS else not any(map(_expects_proxy_protocol, cluster.nodes)):
+                yield Finding(
+                    title=f"{forwarding.title} uses {wrapper} toward the nodes, which do not expect it",
+                    detail="The nodes refuse every connection through it.",
+                    subject=Subject("setting", f"{placed.path}: {forwarding.title}: {wrapper.name}"),
+                    nodes=(),
+                    evidence=(EvidenceEntry(SOURCE, where, "the plain protocol", wrapper.value),),
+                    remedies=(change(placed, where, _SWITCHES[placed.program, wrapper]),),
+                    severity=Severity.ERROR,
+                )
+
+
+def _expects_proxy_protocol(node: Node) -> bool:
+    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    return any(each.path == ("proxy_protocol",) and each.shown == "true" for each in settings)
+
+
+def _has_websocket_tls(cluster: Cluster) -> bool | None:
+    """Return whether a node has TLS on its WebSocket port; ``None`` where no configuration is known."""
+    configs = [node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen)]
+    return any(config.has_websocket_tls for config in configs) if configs else None
+
+
+def _may_begin_with_tls(node: Node) -> bool:
+    """Tell whether clients may have to begin with a TLS handshake (handshake_first): without TLS they cannot."""
+    if isinstance(node.greeting, Seen):
+        return node.greeting.value.tls_first
+    return not isinstance(node.nats_config, Seen) or node.nats_config.value.has_client_tls
+
+
+def _waits_for_tls(placed: PoolInFile, found: list[Forwarding]) -> Finding:
+    return Finding(
+        title=f"{listing(each.title for each in found)} {verb(len(found), 'does', 'do')} not forward NATS clients",
+        detail="It waits for a TLS handshake, but a NATS client waits for the server first. Connections time out.",
+        subject=Subject("setting", f"{placed.name}: TLS"),
+        nodes=(),
+        evidence=tuple(
+            EvidenceEntry(SOURCE, each.where, "HostSNI(`*`), without tls", "a router that needs TLS") for each in found
+        ),
+        remedies=(change(placed, found[0].where, "use the rule HostSNI(`*`) without tls, on a port for NATS alone"),),
+    )

@@ -1,0 +1,1 @@
+"""Checks of servers, hosts, containers and logs."""

@@ -1,0 +1,274 @@
+"""Clients that the servers refuse or disconnect."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogEvent,
+    LogKind,
+    LostClient,
+    Port,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.ongoing_complaints import recent_events
+from ..common.wording import DIVIDED, listing, short_key
+
+_LIMITS = {
+    "Maximum Message Payload Exceeded": ("The messages of ", "max_payload"),
+    "Maximum Subscriptions Exceeded": ("The subscriptions of ", "max_subscriptions"),
+}
+"""By the reason of the server, what exceeds which setting."""
+
+_CLOSED = Command(("nats", "server", "report", "connections", "--state", "closed"))
+
+
+@check(
+    "SV010",
+    name="clients-refused",
+    severity=Severity.WARNING,
+    needs=(Kind.LOST_CLIENTS,),
+    explained_by=(
+        *DIVIDED,
+        *(Because(code, Same.CLUSTER) for code in ("AC001", "AC003", "AC008", "AC009")),
+        Because("ID006", Same.CLUSTER, kind="account", severity=Severity.ERROR),
+    ),
+)
+def clients_refused(
+    cluster: Cluster, *, least_attempts: float = 3, recent_seconds: float = 300
+) -> Iterator[Finding | Gap]:
+    """Clients cannot connect or lose their connection: invalid credentials, or a limit that they exceed.
+
+    What it means: these clients do not work. Their only error is 'Authorization Violation'.
+
+    How it is seen: each server remembers why it closed connections, and the JWT that the client showed (CONNZ). The
+    doctor compares that JWT with the accounts of the cluster. A client is reported if it lost at least least_attempts
+    connections to one server, the last one within recent_seconds.
+
+    What else it could be: an operator tries former credentials by hand.
+
+    By hand: `nats server request connections --filter-state closed` shows the address and the name of each client. Give
+    it new credentials. For a limit, change what the client sends, or raise max_payload or max_subscriptions on all
+    nodes.
+
+    Verify: the client works, and the number of its closed connections no longer grows.
+    """
+    found, gaps = known(cluster, lambda node: node.lost_clients)
+    yield from gaps
+    causes: dict[_Cause, list[tuple[str, LostClient]]] = {}
+    for node, seen in sorted(found.items()):
+        for client in seen.value:
+            if client.count >= least_attempts and cluster.observed_at - client.last_at <= recent_seconds:
+                causes.setdefault(_cause(cluster, client), []).append((node, client))
+    for cause, lost in sorted(causes.items()):
+        yield _lost(cause, lost)
+
+
+_Cause = tuple[str, str, str]
+"""A sentence with the names of clients: what comes before them, what comes after, and what to change."""
+
+_NEW_CREDENTIALS = "Give these clients new credentials"
+
+
+def _cause(cluster: Cluster, client: LostClient) -> _Cause:
+    user = client.user
+    if client.reason in _LIMITS:
+        what, setting = _LIMITS[client.reason]
+        return what, f" exceed {setting}", f"Change what these clients send, or raise {setting} on all nodes"
+    if user is None:
+        return "The servers refuse ", ": no valid credentials", _NEW_CREDENTIALS
+    if user.expires_at is not None and user.expires_at <= client.last_at:
+        return "The credentials of ", " have expired", _NEW_CREDENTIALS
+    key = user.account or user.issuer
+    account = cluster.account(key)
+    if account is None:
+        return "The credentials of ", " are of an account that this cluster does not have", _NEW_CREDENTIALS
+    if account.token.expires_at is not None and account.token.expires_at <= client.last_at:
+        return "The servers refuse ", ": the JWT of their account has expired", "Renew the JWT of the account"
+    if account.token.has_revoked(user):
+        return "The credentials of ", " are revoked", _NEW_CREDENTIALS
+    if user.issuer not in {key, *account.token.signing_keys}:
+        return "The credentials of ", " are signed by a key that their account does not list", _NEW_CREDENTIALS
+    return "The servers refuse the credentials of ", "", _NEW_CREDENTIALS
+
+
+def _lost(cause: _Cause, lost: list[tuple[str, LostClient]]) -> Finding:
+    before, after, change = cause
+    names = listing(dict.fromkeys(_name(client) for _, client in lost), 3)
+    hosts = listing(dict.fromkeys(client.host for _, client in lost), 3)
+    nodes = tuple(dict.fromkeys(node for node, _ in lost))
+    is_limit = lost[0][1].reason in _LIMITS
+    what = "The servers disconnect them again and again" if is_limit else "They cannot connect"
+    return Finding(
+        title=f"{before}{names}{after}",
+        detail=f"{what}. These clients are at {hosts}.",
+        subject=Subject("setting", f"{before}{names}"),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(node, "CONNZ", "clients that stay connected", f"{_name(client)}: {client.reason}")
+            for node, client in lost[:10]
+        ),
+        remedies=(Remedy(f"{change}. This shows them", (_CLOSED,)),),
+    )
+
+
+def _name(client: LostClient) -> str:
+    """Name a client by its user, else by what it calls itself, else by its address."""
+    user = client.user
+    return (user.name or short_key(user.subject)) if user else client.program or client.host
+
+
+_HANDSHAKES = {
+    "untrusted": (
+        "Clients do not trust the certificate of {}",
+        "Give the clients the CA certificate that signed it, or reissue it with a CA and a name that they accept",
+    ),
+    "no certificate": (
+        "Clients show no certificate to {}",
+        "Give the clients a certificate, or turn off verify in the tls block of nats.config",
+    ),
+    "no TLS": ("Clients connect to {} without TLS", "Turn on TLS in these clients: use tls:// addresses"),
+    "old version": (
+        "Clients of {} use an old version of TLS",
+        "Update these clients to TLS 1.2 or newer",
+    ),
+}
+"""By the reason in the log, the title and what to do."""
+
+
+@check(
+    "SV011",
+    name="client-tls",
+    severity=Severity.WARNING,
+    needs=(Kind.LOG,),
+    explained_by=(Because("SV003", Same.NODES, severity=Severity.ERROR),),
+)
+def client_tls(cluster: Cluster, *, least_attempts: float = 3, recent_seconds: float = 300) -> Iterator[Finding | Gap]:
+    """Clients cannot connect, because the TLS handshake fails.
+
+    What it means: these clients do not work. This often starts when a certificate was renewed by another CA, or when
+    TLS was turned on.
+
+    How it is seen: the log contains 'TLS handshake error' with a reason, at least least_attempts times for one reason,
+    and the last time within recent_seconds. A client that does not trust a certificate reports that to the server.
+
+    What else it could be: a port scan, or a health check that does not use TLS.
+
+    By hand: compare the CA certificate of the client with the issuer of the server's certificate, and the address that
+    the client uses with the names in it.
+
+    Verify: the clients work, and the log contains no further handshake errors.
+    """
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    failed: dict[str, dict[str, list[LogEvent]]] = {}
+    for node, event in recent_events(cluster, logs, LogKind.CLIENT_TLS, recent_seconds):
+        failed.setdefault(event.about, {}).setdefault(node, []).append(event)
+    for reason, nodes in sorted(failed.items()):
+        often = {node: events for node, events in nodes.items() if sum(each.count for each in events) >= least_attempts}
+        if often and reason in _HANDSHAKES:
+            yield _handshakes(cluster, reason, often)
+
+
+def _handshakes(cluster: Cluster, reason: str, failed: dict[str, list[LogEvent]]) -> Finding:
+    title, change = _HANDSHAKES[reason]
+    nodes = tuple(failed)
+    hosts = listing(dict.fromkeys(event.peer for events in failed.values() for event in events), 3)
+    issuers = dict.fromkeys(
+        found.certificate.value.issuer
+        for node in cluster.nodes
+        if node.name in failed and isinstance(node.certificates, Seen)
+        for found in node.certificates.value
+        if found.port is Port.CLIENT and isinstance(found.certificate, Seen)
+    )
+    signed = f" {listing(issuers)} signed the certificate." if reason == "untrusted" and issuers else ""
+    return Finding(
+        title=title.format(listing(nodes)),
+        detail=f"They cannot connect. These clients are at {hosts}.{signed}",
+        subject=Subject("setting", f"nats.config/tls: {reason}"),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(node, event.where, "a TLS handshake that succeeds", event.text)
+            for node, events in failed.items()
+            for event in events[:3]
+        ),
+        remedies=(Remedy(f"{change}. This shows them", (_CLOSED,)),),
+    )
+
+
+_KEY = 56
+"""Characters of a public key, by which older servers name a client."""
+_OPERATORS = ("publish to $SYS.", "subscribe to $SYS.")
+"""Requests of monitoring tools such as symphony-doctor, which are also run without system-account credentials."""
+
+
+@check(
+    "SV013",
+    name="client-permissions",
+    severity=Severity.WARNING,
+    needs=(Kind.LOG,),
+)
+def client_permissions(
+    cluster: Cluster, *, least_attempts: float = 3, recent_seconds: float = 300
+) -> Iterator[Finding | Gap]:
+    """Clients lack the permission to publish or subscribe to a subject that they use.
+
+    What it means: these clients are connected, and still do not work: their messages are discarded, or they receive
+    none. This often starts when an extension was updated, or when the permissions of its user or role were changed.
+
+    How it is seen: the log contains 'Publish Violation' or 'Subscription Violation' for one client and subject at least
+    least_attempts times, the last time within recent_seconds. Requests of tools for operators ($SYS) do not count.
+
+    What else it could be: a client that tries which subjects it may use.
+
+    By hand: compare the subject with the permissions in the JWT of the user, or of the signing key that its role has.
+    Add the subject there and give the client new credentials, or correct the subject in the client.
+
+    Verify: the client works, and the log contains no further violation.
+    """
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    denied: dict[str, dict[str, list[tuple[str, LogEvent]]]] = {}
+    for node, event in recent_events(cluster, logs, LogKind.CLIENT_DENIED, recent_seconds):
+        if event.about and not event.about.startswith(_OPERATORS):
+            denied.setdefault(event.peer, {}).setdefault(event.about, []).append((node, event))
+    for client, subjects in sorted(denied.items()):
+        often = {
+            what: events for what, events in subjects.items() if sum(each.count for _, each in events) >= least_attempts
+        }
+        if often:
+            yield _denied(client, often)
+
+
+def _denied(client: str, subjects: dict[str, list[tuple[str, LogEvent]]]) -> Finding:
+    events = [each for found in subjects.values() for each in found]
+    name = (short_key(client) if len(client) == _KEY else client) or "A client"
+    return Finding(
+        title=f"{name} lacks the permission to {listing(subjects, 2)}",
+        detail="It is connected, but the servers discard these messages and subscriptions.",
+        subject=Subject("setting", f"permissions of {client}"),
+        nodes=tuple(dict.fromkeys(node for node, _ in events)),
+        evidence=tuple(
+            EvidenceEntry(node, event.where, "a permitted subject", event.text) for node, event in events[:10]
+        ),
+        remedies=(
+            Remedy(
+                "Add the subject to the permissions of the user or of its role, and give the client new credentials. "
+                "This shows the clients with their users",
+                (Command(("nats", "server", "report", "connections")),),
+            ),
+        ),
+    )

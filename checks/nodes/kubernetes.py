@@ -1,0 +1,545 @@
+"""Pods and containers of nodes: what ends them, where they keep data, and how they are evicted and reached."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    IngressRoute,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Pod,
+    Reason,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    keeps_name,
+    known,
+    start_pod,
+)
+
+from ..common.wording import listing, verb
+from ..remedies.commands import container_name, describe_container
+from ..remedies.starting import fatal_line
+
+
+def _kind(pod: Pod) -> str:
+    return "pod" if pod.namespace else "container"
+
+
+def _logs(pod: Pod) -> Command:
+    name = container_name(pod.name)
+    if not pod.namespace:
+        return Command(("docker", "logs", "--tail=50", *name))
+    last = ("--previous", "--tail=50")
+    return Command(("kubectl", "-n", pod.namespace, "logs", *last, "-c", pod.container, *name))
+
+
+@check(
+    "K8001",
+    name="container-restarting",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.POD,),
+    # settings with which no server starts
+    explained_by=tuple(Because(code, Same.NODES) for code in ("CF001", "CF006", "CF007", "ID005", "RT004")),
+)
+def pod_restarting(
+    cluster: Cluster, *, most_restarts: int = 3, recent_seconds: float = 3600
+) -> Iterator[Finding | Gap]:
+    """The container of a node does not start, restarts repeatedly, or ran out of memory.
+
+    What it means: the node is missing while its container restarts. Each restart makes replicas catch up again.
+
+    How it is seen: the API server reports why the container waits, for example CrashLoopBackOff, and its last exit. A
+    container that runs is reported if it ran out of memory within recent_seconds, or if it ended within
+    that time and has at least most_restarts restarts.
+
+    What else it could be: a user deletes the pod, or an upgrade of the machines is under way.
+
+    By hand: read the log of the container that ended (`kubectl logs --previous`). It usually names the reason. If it
+    ran out of memory, raise the memory limit of the container.
+
+    Verify: `kubectl get pods` shows the pod as ready, and its restarts do not increase.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    fatal_lines = {each.name: fatal_line(each) for each in cluster.nodes if each.name in pods}
+    for node, seen in pods.items():
+        pod, last = seen.value, seen.value.last_exit
+        recent = last is not None and last.at is not None and cluster.observed_at - last.at <= recent_seconds
+        killed = last is not None and last.out_of_memory and (recent or pod.waiting != "")
+        if not pod.waiting and not killed and not (recent and pod.restarts >= most_restarts):
+            continue
+        exited = f"{last.reason or 'ended'}, exit status {last.status}" if last is not None else "no container ran"
+        what = _kind(pod).capitalize()
+        found = ", ".join(filter(None, (pod.waiting, f"{pod.restarts} restarts", exited)))
+        if pod.namespace and pod.is_stopped:
+            title = f"Pod {pod.name} is stopped for a repair"
+            remedy = Remedy(
+                "Complete the repair, or undo it with `symphony-doctor fix undo`. Only then start the pod",
+                start_pod(pod),
+                Risk.DISRUPTIVE,
+            )
+        elif killed:
+            limit = f" of {pod.memory_limit}" if pod.memory_limit else ""
+            title = f"{what} {pod.name} was killed because it used more memory than its limit{limit}"
+            remedy = Remedy("Raise the memory limit of the container", (describe_container(pod),))
+        elif pod.waiting and last is None:
+            title = f"{what} {pod.name} does not run: {pod.waiting}"
+            remedy = Remedy("Find out why the container does not start", (describe_container(pod),))
+        elif pod.waiting:
+            title = f"{what} {pod.name} does not run: {pod.waiting}"
+            remedy = Remedy("Find out why the container ended", (_logs(pod), describe_container(pod)))
+        else:
+            title = f"{what} {pod.name} restarted {pod.restarts} times"
+            remedy = Remedy("Find out why the container ended", (_logs(pod), describe_container(pod)))
+        fatal = fatal_lines[node] if pod.waiting and not pod.is_stopped else None
+        yield Finding(
+            title=title,
+            detail="The node is missing from the cluster while its container restarts."
+            + (f" Its log ends with: {fatal.text}" if fatal is not None else ""),
+            subject=Subject("node", node),
+            nodes=(node,),
+            evidence=(EvidenceEntry(node, seen.where, "a running container", found),),
+            remedies=(remedy,),
+            severity=Severity.ERROR if pod.waiting else Severity.WARNING,
+        )
+
+
+@check("K8002", name="volume-not-persistent", severity=Severity.ERROR, needs=(Kind.POD, Kind.STORE))
+def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The JetStream store of a container is not on a persistent volume.
+
+    What it means: the node loses all of its data when its container is deleted, for example by an upgrade. Streams with
+    one replica on this node are lost then.
+
+    How it is seen: the store directory is in the file system of the container, or on a volume of the kind emptyDir,
+    ephemeral or tmpfs. These end with the container. In a Compose project, no volume of the service contains the
+    store_dir of nats.config.
+
+    What else it could be: a test installation, without important data.
+
+    By hand: turn on persistence in the values of the Helm chart, or mount a volume in the Compose file. The new volume
+    is empty, so let all streams have replicas on other nodes first, and change one node at a time.
+
+    Verify: `kubectl get pvc` lists a bound volume for each pod, or `docker volume ls` the volume.
+    """
+    for each in cluster.nodes:
+        config = each.nats_config
+        is_used = isinstance(config, Seen) and config.value.jetstream is not None and config.value.jetstream.enabled
+        if is_used and isinstance(each.store, Missing) and each.store.reason is Reason.NOT_MOUNTED:
+            yield _store_not_mounted(each.name, each.store.where)
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    stores, gaps = known(cluster, lambda node: node.store)
+    yield from (gap for gap in gaps if gap.missing.reason is not Reason.NOT_MOUNTED)
+    for node, store in stores.items():
+        if node not in pods:
+            continue
+        pod, path = pods[node].value, store.value.real_path or store.value.path
+        mount = pod.mount(path)
+        if mount is not None and mount.is_persistent:
+            continue
+        found = f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
+        yield Finding(
+            title=f"The JetStream store of {node} is not on a persistent volume",
+            detail=f"If {_kind(pod)} {pod.name} is deleted, all data of this node is lost.",
+            subject=Subject("node", node),
+            nodes=(node,),
+            evidence=(EvidenceEntry(node, path, "a persistent volume", found),),
+            remedies=(
+                Remedy(
+                    "Keep the store on a volume (in a Helm chart: persistence). Do not delete the container before its "
+                    "streams have replicas on other nodes",
+                    (Command(("nats", "server", "report", "jetstream")), describe_container(pod)),
+                ),
+            ),
+        )
+
+
+def _store_not_mounted(node: str, path: str) -> Finding:
+    return Finding(
+        title=f"The JetStream store of {node} is not on a persistent volume",
+        detail="If its container is deleted, for example by `docker compose down`, all data of this node is lost.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, path, "a volume of the service in the Compose file", "none"),),
+        remedies=(
+            Remedy(
+                f"For one node at a time: stop its container, copy {path} out of it (docker cp), mount the copy in "
+                "the Compose file, and start it. Do not delete the container before",
+                (Command(("nats", "server", "report", "jetstream")),),
+            ),
+        ),
+    )
+
+
+@check("K8003", name="pods-on-one-machine", severity=Severity.WARNING, needs=(Kind.POD,), compares=True)
+def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """So many pods are on one machine or in one zone that its loss stops the cluster.
+
+    What it means: if the machine fails or is drained, the cluster loses its quorum, and all streams stop.
+
+    How it is seen: the API server reports the machine of each pod. There is a finding if the other machines have no
+    majority of the nodes. The same applies to zones, if the machines are in at least three of them.
+
+    What else it could be: the Kubernetes cluster has one machine only, as in a test installation.
+
+    By hand: add a rule for topology spread or anti-affinity to the Helm chart, by `kubernetes.io/hostname` or
+    `topology.kubernetes.io/zone`.
+
+    Verify: `kubectl get pods -o wide` shows different machines.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    places: dict[tuple[str, str], list[str]] = {}
+    for node, seen in pods.items():
+        zone = seen.value.zone
+        places.setdefault(("machine", seen.value.machine), []).append(node)
+        if isinstance(zone, Seen):
+            places.setdefault(("zone", zone.value), []).append(node)
+        elif not zone.is_absence:
+            yield Gap(None, zone)
+    # a machine is more specific than its zone
+    for (kind, name), nodes in sorted(places.items()):
+        if not name or len(nodes) == 1 or cluster.size - len(nodes) >= cluster.majority:
+            continue
+        is_zone = kind == "zone"
+        yield Finding(
+            title=f"{len(nodes)} of {cluster.size} nodes run {'in' if is_zone else 'on'} {kind} {name}",
+            detail=f"If this {kind} fails or is drained, the cluster has no quorum.",
+            subject=Subject("cluster", name),
+            nodes=tuple(nodes),
+            evidence=tuple(EvidenceEntry(node, pods[node].where, f"another {kind}", name) for node in nodes),
+            remedies=(
+                Remedy(
+                    f"Spread the pods over {kind}s: set topologySpreadConstraints or podAntiAffinity in the Helm chart",
+                    (
+                        Command(
+                            ("kubectl", "get", "nodes", *(("-L", "topology.kubernetes.io/zone") if is_zone else ()))
+                        ),
+                    ),
+                ),
+            ),
+        )
+        return
+
+
+@check("K8004", name="no-disruption-budget", severity=Severity.WARNING, needs=(Kind.POD,))
+def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """No PodDisruptionBudget protects the pods of the cluster.
+
+    What it means: an upgrade of the machines can evict several pods at once. The cluster has no quorum then.
+
+    How it is seen: no PodDisruptionBudget in the namespace selects the pod.
+
+    What else it could be: a cluster of one or two nodes, which has no quorum without one of them. It gets no finding.
+
+    By hand: create a PodDisruptionBudget with maxUnavailable 1 and the labels of the pods.
+
+    Verify: `kubectl get pdb` lists it with one allowed disruption.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    open_pods = {}
+    for node, seen in pods.items():
+        if isinstance(seen.value.budgets, Missing):
+            yield Gap(node, seen.value.budgets)
+        elif not seen.value.budgets.value:
+            open_pods[node] = seen
+    if len(open_pods) < 2 or cluster.size <= 2:  # noqa: PLR2004 - one eviction costs no quorum of three
+        return
+    namespace = next(iter(open_pods.values())).value.namespace
+    yield Finding(
+        title=f"No PodDisruptionBudget protects {listing([*open_pods])}",
+        detail="An upgrade of the machines can evict several pods at once, and the cluster has no quorum then.",
+        subject=Subject("cluster", namespace),
+        nodes=tuple(open_pods),
+        evidence=tuple(
+            EvidenceEntry(node, seen.where, "a PodDisruptionBudget", "none") for node, seen in open_pods.items()
+        ),
+        remedies=(
+            Remedy(
+                "Create a PodDisruptionBudget with maxUnavailable: 1 for the labels of these pods",
+                (Command(("kubectl", "-n", namespace, "get", "pods", "--show-labels")),),
+            ),
+        ),
+    )
+
+
+@check("K8005", name="liveness-needs-quorum", severity=Severity.ERROR, needs=(Kind.POD,))
+def liveness_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A liveness probe kills nodes that wait for a quorum.
+
+    What it means: after the loss of a majority, the remaining nodes wait for the others. The probe fails meanwhile, and
+    Kubernetes kills the nodes repeatedly. So the cluster may never become healthy.
+
+    How it is seen: the liveness probe asks an endpoint that depends on the cluster: /ready or /health of Symphony, or
+    /healthz of nats-server without js-server-only or js-enabled-only.
+
+    What else it could be: nothing. A readiness or startup probe may ask these endpoints, a liveness probe must not.
+
+    By hand: let the liveness probe ask /api/v1/ping, which responds while the process works.
+
+    Verify: `kubectl describe pod` shows the new probe.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    for node, seen in pods.items():
+        probe = seen.value.liveness
+        if probe is None or not probe.needs_quorum:
+            continue
+        yield Finding(
+            title=f"The liveness probe of pod {seen.value.name} fails without a quorum",
+            detail=f"Kubernetes kills the node after {probe.seconds} s without a quorum, so it may never return.",
+            subject=Subject("node", node),
+            nodes=(node,),
+            evidence=(EvidenceEntry(node, seen.where, "/api/v1/ping", probe.path),),
+            remedies=(
+                Remedy(
+                    "Let the liveness probe ask /api/v1/ping on the UI port in the values of the Helm chart",
+                    (describe_container(seen.value),),
+                ),
+            ),
+        )
+
+
+@check(
+    "K8006",
+    name="service-not-sticky",
+    severity=Severity.WARNING,
+    needs=(Kind.POD, Kind.LISTENERS),
+    explained_by=(Because("LB002", Same.CLUSTER),),
+)
+def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A Service spreads WebSocket connections over pods without session affinity.
+
+    What it means: a browser that connects again can reach another node. Its session is interrupted.
+
+    How it is seen: a Service leads to the WebSocket port of several nodes, and its sessionAffinity is None. No Ingress
+    that leads to this Service has an annotation for affinity.
+
+    What else it could be: a Gateway or an external load balancer provides affinity.
+
+    By hand: set sessionAffinity to ClientIP in the Service. With an Ingress, set its annotation instead, for example
+    `nginx.ingress.kubernetes.io/affinity: cookie`.
+
+    Verify: `kubectl describe service` or `kubectl describe ingress` shows the affinity.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    listeners, gaps = known(cluster, lambda node: node.listeners)
+    yield from gaps
+    ports = {node: seen.value.websocket for node, seen in listeners.items()}
+    yield from (Gap(node, port) for node, port in ports.items() if isinstance(port, Missing) and not port.is_absence)
+    websockets = {node: port.value for node, port in ports.items() if isinstance(port, Seen)}
+    reached: dict[str, list[str]] = {}
+    for node, seen in pods.items():
+        if isinstance(seen.value.services, Missing):
+            yield Gap(node, seen.value.services)
+            continue
+        port = websockets.get(node)
+        for service in seen.value.services.value:
+            if port is not None and port in service.ports and not service.has_affinity:
+                reached.setdefault(service.name, []).append(node)
+    for name, nodes in reached.items():
+        if len(nodes) == 1:
+            continue
+        namespace = pods[nodes[0]].value.namespace
+        yield Finding(
+            title=f"Service {name} spreads WebSocket connections without session affinity",
+            detail="A browser that connects again can reach another node, which interrupts its session.",
+            subject=Subject("cluster", name),
+            nodes=tuple(nodes),
+            evidence=(EvidenceEntry(nodes[0], f"service {namespace}/{name}", "sessionAffinity: ClientIP", "None"),),
+            remedies=(
+                Remedy(
+                    "Keep each client on one pod: set sessionAffinity: ClientIP in the Service, or an annotation for "
+                    "affinity in its Ingress",
+                    (Command(("kubectl", "-n", namespace, "describe", "service", *container_name(name))),),
+                ),
+            ),
+        )
+
+
+@check("K8007", name="pod-name-not-stable", severity=Severity.ERROR, needs=(Kind.POD,))
+def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A server gets a new name with each restart of its pod, because the pod is not in a StatefulSet.
+
+    What it means: JetStream identifies a server by its name. After a restart, the server joins as a new peer and copies
+    all streams again, and the old peer stays offline. Once most of the pods have been replaced, the cluster loses its
+    quorum.
+
+    How it is seen: the server has the name of its pod, and a Deployment or ReplicaSet makes the pod.
+
+    What else it could be: nothing. A Deployment is right only if server_name in nats.config is fixed for each node.
+
+    By hand: run the nodes in a StatefulSet with a volume for each pod. Move one node at a time: add the new one, wait
+    until it is healthy, and remove the former peer.
+
+    Verify: `nats server list` shows the same names after a restart.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    replaced = {node: seen for node, seen in pods.items() if seen.value.workload and not keeps_name(seen.value)}
+    names, gaps = known(cluster, lambda node: node.server_name)
+    yield from (gap for gap in gaps if gap.node in replaced)
+    found = {node: seen for node, seen in replaced.items() if node in names and names[node].value == seen.value.name}
+    if not found or cluster.size == 1:
+        return
+    namespace = next(iter(found.values())).value.namespace
+    yield Finding(
+        title=f"{listing([*found])} {verb(len(found), 'gets', 'get')} a new server name with each restart",
+        detail="The servers have the names of their pods, and only the pods of a StatefulSet keep their names. Do not "
+        "restart several nodes.",
+        subject=Subject("cluster", namespace),
+        nodes=tuple(found),
+        evidence=tuple(
+            EvidenceEntry(node, seen.where, "a pod of a StatefulSet", seen.value.workload)
+            for node, seen in found.items()
+        ),
+        remedies=(
+            Remedy(
+                "Run the nodes in a StatefulSet, or set a fixed server_name in the nats.config of each node",
+                (Command(("kubectl", "-n", namespace, "get", "deployments,statefulsets,persistentvolumeclaims")),),
+            ),
+        ),
+    )
+
+
+@check("K8008", name="start-needs-quorum", severity=Severity.ERROR, needs=(Kind.POD,))
+def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Pods become ready only with a quorum, but cannot form one before they are ready.
+
+    What it means: once a majority of the pods is down, the cluster does not start again (nats-io/k8s, issues 441 and
+    594). While the cluster has a quorum, this is a warning.
+
+    How it is seen: the readiness or startup probe needs a quorum. In addition, the StatefulSet has podManagementPolicy
+    OrderedReady, or the routes use a headless Service without publishNotReadyAddresses.
+
+    What else it could be: a version of Symphony whose endpoint responds without a quorum.
+
+    By hand: set publishNotReadyAddresses in the Service. The podManagementPolicy of a StatefulSet cannot be changed, so
+    let the probes use /api/v1/ping instead.
+
+    Verify: `kubectl get pods` lists all pods as ready.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    routes, route_gaps = known(cluster, lambda node: node.configured_routes)
+    labels = {
+        label for seen in routes.values() for each in seen.value for label in each.address.split(":")[0].split(".")
+    }
+    causes: dict[tuple[str, Remedy], dict[str, EvidenceEntry]] = {}
+    for node, seen in pods.items():
+        pod = seen.value
+        if pod.ready_probe is None:
+            continue
+        yield from (Gap(node, each) for each in (pod.starts_in_order, pod.services) if isinstance(each, Missing))
+        yield from (gap for gap in route_gaps if gap.node == node)
+        entry = EvidenceEntry(node, seen.where, "a probe that passes without a quorum", pod.ready_probe.path)
+        for cause in _deadlocks(pod, labels) if labels else ():
+            causes.setdefault(cause, {})[node] = entry
+    has_quorum = sum(node.is_down for node in cluster.nodes) <= cluster.size - cluster.majority
+    for (title, remedy), entries in causes.items():
+        yield Finding(
+            title=title,
+            detail="A pod is ready only with a quorum. Once most pods are down, the cluster cannot start again.",
+            subject=Subject("cluster", " ".join(title.split()[:2])),
+            nodes=tuple(entries),
+            evidence=tuple(entries.values()),
+            remedies=(remedy,),
+            severity=Severity.WARNING if has_quorum else Severity.ERROR,
+        )
+
+
+def _deadlocks(pod: Pod, route_labels: set[str]) -> Iterator[tuple[str, Remedy]]:
+    """Yield the title and the remedy for each object that waits until a pod is ready."""
+    kubectl = ("kubectl", "-n", pod.namespace)
+    if isinstance(pod.starts_in_order, Seen) and pod.starts_in_order.value:
+        show = Command((*kubectl, "describe", "statefulset", *container_name(pod.workload.partition(" ")[2])))
+        change = "Let the readiness and startup probes use /api/v1/ping in the values of the Helm chart"
+        yield f"{pod.workload} starts each pod only after the previous one is ready", Remedy(change, (show,))
+    if pod.hidden_by and pod.hidden_by in route_labels:
+        patch = ("patch", "service", "-p", '{"spec":{"publishNotReadyAddresses":true}}', *container_name(pod.hidden_by))
+        change = "Set publishNotReadyAddresses in the Service, and in the Helm chart"
+        yield (
+            f"Service {pod.hidden_by} hides pods from routes until they are ready",
+            Remedy(change, (Command((*kubectl, *patch)),)),
+        )
+
+
+@check("K8009", name="ingress-backend", severity=Severity.ERROR, needs=(Kind.POD, Kind.LISTENERS))
+def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """An Ingress forwards to a missing port of the nodes, or with the wrong protocol.
+
+    What it means: clients that connect through this rule get status 502 or 503 (specification, Load Balancing).
+
+    How it is seen: the doctor follows each rule through its Service to a port of the pods. It reports a port that the
+    Service does not have, HTTP to the NATS client port, and backend-protocol HTTPS to a WebSocket port without TLS.
+
+    What else it could be: an Ingress that no controller uses, or a controller that forwards it as TCP.
+
+    By hand: use the UI port and the WebSocket port in the Ingress. Publish the NATS client port with a Service of type
+    LoadBalancer.
+
+    Verify: `kubectl describe ingress` lists the addresses of the pods for each rule.
+    """
+    pods, gaps = known(cluster, lambda node: node.pod)
+    yield from gaps
+    yield from known(cluster, lambda node: node.listeners)[1]
+    found: dict[tuple[IngressRoute, str, str], list[str]] = {}
+    for node in (each for each in cluster.nodes if each.name in pods):
+        routes = pods[node.name].value.ingress_routes
+        if isinstance(routes, Missing):
+            yield from () if routes.is_absence else (Gap(node.name, routes),)
+            continue
+        for route in routes.value:
+            if (fault := _ingress_fault(node, route)) is not None:
+                found.setdefault((route, *fault), []).append(node.name)
+    for (route, what, change), nodes in found.items():
+        namespace, backend = pods[nodes[0]].value.namespace, f"{route.service}:{route.service_port}"
+        show = Command(("kubectl", "-n", namespace, "describe", "ingress", *container_name(route.ingress)))
+        yield Finding(
+            title=f"Ingress {route.ingress} {what}",
+            detail="No client can connect through this rule.",
+            subject=Subject("cluster", f"{route.ingress}/{backend}"),
+            nodes=tuple(nodes),
+            evidence=(
+                EvidenceEntry(
+                    nodes[0], f"ingress {namespace}/{route.ingress}", "a matching port and protocol", backend
+                ),
+            ),
+            remedies=(Remedy(change, (show,)),),
+        )
+
+
+def _ingress_fault(node: Node, route: IngressRoute) -> tuple[str, str] | None:
+    """Return the fault of a rule and the change that repairs it."""
+    if route.port is None:
+        what = f"uses port {route.service_port}, which Service {route.service} does not forward"
+        return what, "Use a port of the Service in the Ingress, or correct the targetPort of the Service"
+    if isinstance(node.listeners, Missing) or route.is_passthrough:
+        return None
+    client, websocket = node.listeners.value.client, node.listeners.value.websocket
+    if isinstance(client, Seen) and client.value == route.port:
+        change = "Use the WebSocket port in this rule. For NATS clients, use a Service of type LoadBalancer"
+        return "forwards HTTP to the NATS client port", change
+    is_plain = isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls
+    if route.uses_tls and is_plain and isinstance(websocket, Seen) and websocket.value == route.port:
+        return (
+            "uses HTTPS for a WebSocket port without TLS",
+            "Move this rule to an Ingress without the annotation backend-protocol",
+        )
+    return None

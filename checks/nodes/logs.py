@@ -1,0 +1,337 @@
+"""Logs: what their lines complain of, if it still goes on."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogKind,
+    Remedy,
+    Same,
+    Severity,
+    Subject,
+    check,
+    on_each,
+)
+
+from ..common.ongoing_complaints import Complaint, current_logs, ongoing_complaints
+from ..common.wording import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, account_words, listing, verb
+from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, nats, reach, read_log
+
+_QUORUM = (
+    Because("QU001", Same.CLUSTER),
+    *DIVIDED,
+    Because("CF006", Same.CLUSTER),
+    Because("CF002", Same.NODES),
+    Because("RT001", Same.CLUSTER),
+    Because("RT004", Same.CLUSTER),
+    Because("RT006", Same.CLUSTER),
+    Because("RT003", Same.CLUSTER),
+    Because("JS006", Same.CLUSTER),
+    Because("SV003", Same.NODES, severity=Severity.ERROR),
+    *LESS_REDUNDANT,
+    *SLOW_SERVER,
+)
+"""What keeps JetStream from its quorum, here or on the nodes that this one waits for."""
+
+_KEY = re.compile(r"A[A-Z2-7]{55}")
+
+
+@check(
+    "LG001", name="log-quorum-wait", severity=Severity.WARNING, transient=True, needs=(Kind.LOG,), explained_by=_QUORUM
+)
+def log_quorum_wait(
+    cluster: Cluster, *, lasts_seconds: float = 60, silent_seconds: float = 300
+) -> Iterator[Finding | Gap]:
+    """The log of a node still reports that JetStream has no quorum.
+
+    What it means: 'JetStream system temporarily unavailable' and 'context deadline exceeded' are normal until the
+    cluster has a quorum. 'If the errors persist, check that all nodes have completed initial configuration'
+    (specification, Troubleshooting).
+
+    How it is seen: the log contains such lines, or 'has NO quorum, stalled' or 'Waiting for routing', up to its end.
+    They continue for at least a minute after the last 'Cluster ready' or new meta leader.
+
+    What else it could be: the nodes were started minutes apart, and the first ones wait for the others.
+
+    By hand: check that a majority of the nodes runs, and that their route ports are reachable from each other.
+
+    Verify: the log contains 'Cluster ready', and no such line after it.
+    """
+    logs, gaps = current_logs(cluster)
+    yield from gaps
+    found = list(
+        ongoing_complaints(cluster, logs, LogKind.QUORUM, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds)
+    )
+    if not found:
+        return
+    nodes = _nodes(found)
+    reached = [each.node for each in found if each.log.quorum_at is not None]
+    yield Finding(
+        title=f"The log of {listing(nodes)} still reports that JetStream has no quorum",
+        detail=(
+            f"{listing(sorted(set(reached)))} had a quorum before, so this is not a normal start."
+            if reached
+            else "The log shows no quorum since the last start."
+        ),
+        subject=Subject("cluster", "quorum in the log"),
+        nodes=nodes,
+        evidence=tuple(each.entry("no such lines after the quorum is reached") for each in found),
+        remedies=(
+            Remedy(
+                "Check which servers are up and connected, with system-account credentials",
+                (LIST_SERVERS, REPORT_JETSTREAM),
+            ),
+            _read_on(nodes),
+        ),
+    )
+
+
+@check(
+    "LG002",
+    name="log-account-jetstream",
+    severity=Severity.WARNING,
+    transient=True,
+    needs=(Kind.LOG,),
+    explained_by=(
+        Because("AC004", Same.ACCOUNT),
+        Because("AC001", Same.ACCOUNT),
+        Because("AC003", Same.ACCOUNT),
+        Because("AC002", Same.ACCOUNT),
+        Because("CF002", Same.CLUSTER),
+        *DIVIDED,
+        Because("AC001", Same.NODES),
+        Because("AC003", Same.NODES),
+        Because("AC006", Same.NODES),
+        Because("AC004", Same.CLUSTER),
+        Because("QU001", Same.CLUSTER),
+        Because("JS006", Same.CLUSTER),
+    ),
+)
+def log_account_jetstream(
+    cluster: Cluster, *, lasts_seconds: float = 120, silent_seconds: float = 300
+) -> Iterator[Finding | Gap]:
+    """The log of a node still reports that JetStream is not enabled for an account (err_code 10039).
+
+    What it means: 'the local node's account resolver has not yet received the affected user's account JWT';
+    that 'is usually transient and resolves as the resolver propagates' (specification, Troubleshooting).
+
+    How it is seen: the log contains lines with err_code 10039 up to its end, for longer than the resolvers need to
+    synchronise (2 minutes).
+
+    What else it could be: the JWT of the account does not allow JetStream (see AC004).
+
+    By hand: compare accounts/<key>.jwt on every node; push the JWT again.
+
+    Verify: the operation succeeds, and the log shows no new lines of this kind.
+    """
+    logs, gaps = current_logs(cluster)
+    yield from gaps
+    by_account: dict[str, list[Complaint]] = {}
+    for each in ongoing_complaints(
+        cluster, logs, LogKind.ACCOUNT, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds
+    ):
+        by_account.setdefault(_account_key(cluster, each.event.about), []).append(each)
+    for account, found in sorted(by_account.items()):
+        nodes = _nodes(found)
+        name = f"account {account_words(cluster, account)}" if account else "an unnamed account"
+        file = f"accounts/{account}.jwt" if _KEY.fullmatch(account) else "accounts"
+        yield Finding(
+            title=f"The log of {listing(nodes)} still reports that JetStream is not enabled for {name}",
+            detail="This takes longer than the account resolvers need to synchronise, so retries will not help.",
+            subject=Subject("account", account or "not named in the log"),
+            nodes=nodes,
+            evidence=tuple(each.entry("no such lines after the JWT has arrived") for each in found),
+            remedies=(
+                Remedy(
+                    "Compare the account's JWT on every node, in the node's Symphony directory",
+                    on_each((node.name for node in cluster.nodes), Command(("ls", "-l", file))),
+                ),
+                Remedy(
+                    "List the accounts of each resolver, with system-account credentials",
+                    (Command(("nats", "req", "--replies", "0", "--raw", "$SYS.REQ.CLAIMS.LIST", "")),),
+                ),
+            ),
+        )
+
+
+def _find_refusal(text: str, bucket: str) -> tuple[str, Command]:
+    """Return why the servers refuse to create a bucket, and the command that shows it.
+
+    The reason is empty where the line contains no error that a retry cannot repair (errors.json of nats-server).
+    """
+    streams, account = Command(("nats", "stream", "ls", "-a")), Command(("nats", "account", "info"))
+    same_name = nats("stream", "info", name=f"KV_{bucket}") if bucket else streams
+    same_subjects = Command((*streams.arguments, "--subject", f"$KV.{bucket}.>")) if bucket else streams
+    refusals = (
+        ("name already in use", "a stream with this name has a different configuration", same_name),
+        ("subjects overlap", "another stream has its subjects", same_subjects),
+        ("no suitable peers", "too few nodes can store its replicas", REPORT_JETSTREAM),
+        ("insufficient", "JetStream has too little storage left", REPORT_JETSTREAM),
+        ("maximum number of streams", "its account has as many streams as allowed", account),
+        ("resource limits exceeded", "its account has reached its storage limit", account),
+    )
+    return next(((reason, look) for error, reason, look in refusals if error in text), ("", same_name))
+
+
+@check("LG003", name="log-kv-create-failed", severity=Severity.WARNING, transient=True, needs=(Kind.LOG,),
+       explained_by=(*_QUORUM, Because("AC001", Same.NODES), Because("AC004", Same.CLUSTER),
+                     Because("CF013", Same.CLUSTER)))  # fmt: skip
+def log_kv_create_failed(
+    cluster: Cluster, *, lasts_seconds: float = 30, silent_seconds: float = 300
+) -> Iterator[Finding | Gap]:
+    """The log of a node still reports 'failed to create KV': a bucket cannot be created.
+
+    What it means: 'a JetStream create operation timed out waiting for a quorum to form'; 'retrying after the
+    cluster fully converges typically succeeds' (specification, Troubleshooting).
+
+    How it is seen: the log contains several such lines for one bucket after the last 'Cluster ready' or new meta
+    leader, up to its end. If they contain an error that no retry repairs, the finding names it.
+
+    What else it could be: the source of the bucket does not exist yet.
+
+    By hand: check that every node reports its peers. Then restart the node that could not create the bucket.
+
+    Verify: `nats stream info KV_<bucket>` shows the stream with its replicas.
+    """
+    logs, gaps = current_logs(cluster)
+    yield from gaps
+    by_bucket: dict[str, list[Complaint]] = {}
+    for each in ongoing_complaints(
+        cluster, logs, LogKind.BUCKET, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds
+    ):
+        by_bucket.setdefault(each.event.about, []).append(each)
+    for bucket, found in sorted(by_bucket.items()):
+        nodes = _nodes(found)
+        stream = f"KV_{bucket}" if bucket else "a bucket that the line does not name"
+        reason, look = _find_refusal(found[-1].event.text, bucket)
+        remedies = (
+            (Remedy("Check what prevents it, with credentials of the bucket's account", (look,)),)
+            if reason
+            else (
+                Remedy("Check that every node reports its peers, with system-account credentials", (LIST_SERVERS,)),
+                Remedy("Check whether the bucket exists now, with credentials of its account", (look,)),
+            )
+        )
+        yield Finding(
+            title=f"{listing(nodes)} still {verb(len(nodes), 'fails', 'fail')} to create "
+            + (stream if bucket else "a bucket")
+            + (f": {reason}" if reason else ""),
+            detail="Retries will not help."
+            if reason
+            else "The log reports repeated failures since the cluster last reached its quorum.",
+            subject=Subject("stream", stream),
+            nodes=nodes,
+            evidence=tuple(each.entry("the bucket is created") for each in found),
+            remedies=(*remedies, _read_on(nodes)),
+        )
+
+
+@check(
+    "LG004",
+    name="log-route-errors",
+    severity=Severity.WARNING,
+    needs=(Kind.LOG,),
+    explained_by=(
+        *DIVIDED,
+        REJECTED,
+        Because("RT009", Same.CLUSTER),
+        Because("RT008", Same.CLUSTER),
+        Because("RT001", Same.CLUSTER),
+        Because("RT004", Same.CLUSTER),
+        Because("RT003", Same.CLUSTER),
+        Because("RT005", Same.NODES),
+        Because("RT006", Same.CLUSTER),
+        Because("RT007", Same.CLUSTER),
+        Because("QU001", Same.CLUSTER),
+        *LESS_REDUNDANT,
+        Because("CF006", Same.CLUSTER),
+        Because("RT002", Same.NODES),
+    ),
+)
+def log_route_errors(
+    cluster: Cluster, *, lasts_seconds: float = 30, silent_seconds: float = 300
+) -> Iterator[Finding | Gap]:
+    """The log of a node still reports route errors.
+
+    What it means: two servers cannot connect to each other. 'Node won't rejoin after restart - check the NATS log for
+    connection errors' (specification, Troubleshooting).
+
+    How it is seen: the log contains route errors up to its end, for at least half a minute, and no later successful
+    route. A server retries about once a second, and logs each attempt.
+
+    What else it could be: the other node is down or restarting.
+
+    By hand: the log line contains the reason: a different cluster.name, a duplicate server_name, a certificate, a
+    password, or an unreachable address.
+
+    Verify: `nats server list` shows the same number of routes for every server.
+    """
+    logs, gaps = current_logs(cluster)
+    yield from gaps
+    by_reason: dict[str, list[Complaint]] = {}
+    for each in ongoing_complaints(
+        cluster, logs, LogKind.ROUTE, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds
+    ):
+        by_reason.setdefault(each.event.about, []).append(each)
+    for reason, found in sorted(by_reason.items()):
+        nodes = _nodes(found)
+        peers = sorted({each.event.peer for each in found if each.event.peer})
+        yield Finding(
+            title=f"The log of {listing(nodes)} still reports route errors: {_REASONS.get(reason, reason)}",
+            detail=f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."
+            if peers
+            else "The log does not name the remote peer.",
+            subject=Subject("route", f"{reason} in the log"),
+            nodes=nodes,
+            evidence=tuple(each.entry("stable routes") for each in found),
+            remedies=(
+                Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,)),
+                *_reach(nodes, peers),
+                _read_on(nodes),
+            ),
+        )
+
+
+_REASONS = {
+    "cluster name": "the cluster names differ",
+    "server name": "two servers have the same name",
+    "TLS": "the TLS handshake fails",
+    "account": "one of the servers does not know an account",
+    "authorization": "the user or password of the route is refused",
+    "pool size": "the sizes of the route pools differ",
+    "unreachable": "the address does not respond",
+    "refused": "the remote server refuses them",
+}
+
+
+def _reach(nodes: tuple[str, ...], peers: Iterable[str]) -> Iterator[Remedy]:
+    commands = []
+    for peer in peers:
+        host, _, port = peer.rpartition(":")
+        if host and port.isdigit():
+            commands.append(reach(host.strip("[]"), port))
+    if commands:
+        yield Remedy(f"Check that the route port is reachable from {listing(nodes)}", tuple(commands))
+
+
+def _read_on(nodes: tuple[str, ...]) -> Remedy:
+    return Remedy(f"Check the log of {listing(nodes)} from the time when the problem began", read_log(nodes, 500))
+
+
+def _nodes(found: Iterable[Complaint]) -> tuple[str, ...]:
+    return tuple(sorted({each.node for each in found}))
+
+
+def _account_key(cluster: Cluster, named: str) -> str:
+    """Return the key of an account that a log calls by its name, where just one has that name."""
+    keys = [account.key for account in cluster.accounts if account.name == named]
+    return keys[0] if len(keys) == 1 else named

@@ -1,0 +1,280 @@
+"""Quorum: whether a majority of the nodes is up."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Prediction,
+    Remedy,
+    Running,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+    quorum_of,
+)
+
+from ..common.wording import AT_RISK, listing, plural, verb
+from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
+from ..remedies.procedures import form_again, has_no_stream
+from ..remedies.starting import bring_up, fatal_line, list_loading
+
+_CANNOT_START = tuple(
+    Because(code, Same.NODES) for code in ("CF006", "CF007", "CF001", "ID005", "RT004", "K8001", "SV008")
+)
+"""A node whose configuration or pod keeps its server from starting."""
+
+_EXPLAINED = (*(each for each in AT_RISK if each.code != "DL003"), *_CANNOT_START)
+"""Nodes that must not be started yet, or cannot be."""
+
+
+@check(
+    "QU001",
+    name="quorum-lost",
+    severity=Severity.CRITICAL,
+    transient=True,
+    needs=(Kind.RUNNING,),
+    explained_by=_EXPLAINED,
+)
+def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Less than a majority of the nodes is up: JetStream refuses writes.
+
+    What it means: 'the internal data store requires a majority quorum before it can accept operations (2 of
+    3 nodes, or 3 of 5)' (specification, Start the cluster). The servers count the peers of the meta group. A node
+    that was removed from the routes is still a peer until it is removed from the meta group too.
+
+    How it is seen: a node is up if its server responds or another server has a route to it; it is down if neither its
+    client port nor its route port responds, while another server of the cluster does. Servers still list a route for
+    minutes after a host stops responding, so a node that does not respond through that route is down. If no server
+    responds, a node is down if its ports are closed and its log ends with a stop. On another host, closed ports are
+    enough. If the log of a node ends with a fatal line, that line is the reason. Fix it before the start.
+
+    What else it could be: a network fault between the doctor and the nodes. Or a server that is still loading its
+    streams, as the log shows: that can take minutes, and begins again if you restart it.
+
+    By hand: start the nodes that are down. Do not remove them from the meta group and do not delete anything: they may
+    have the only copy of the data.
+
+    Verify: `nats server list` shows a majority, and `nats server report jetstream` a leader.
+    """
+    values, gaps = known(cluster, lambda node: node.running)
+    yield from gaps
+    down = _down(values)
+    quorum = quorum_of(cluster)
+    up = len(quorum.members - {*down})
+    if down and up < quorum.needed:
+        counted = "nodes" if quorum.size == cluster.size else "peers"
+        removed = [peer.name for peer in quorum.removed]
+        one = len(removed) == 1
+        still = (
+            f" Removed {'node' if one else 'nodes'} {listing(removed)} still "
+            f"{'counts as a peer' if one else 'count as peers'}."
+            if removed
+            else ""
+        )
+        yield _finding(
+            cluster,
+            values,
+            down,
+            f"Quorum is lost: {up} of {quorum.size} {counted} {verb(up, 'is', 'are')} up, {quorum.needed} are needed",
+            f"{_state(cluster, down)}.{still} Writes are refused.",
+            *((_without_quorum(cluster, up),) if up else ()),
+        )
+
+
+def _without_quorum(cluster: Cluster, up: int) -> Remedy:
+    """Return what to do if the nodes that are down never come: a new cluster can form without them."""
+    there = [node for node in cluster.nodes if node.known_from != ("routes",)]
+    unseen = [node.name for node in cluster.nodes if node not in there]
+    if not unseen or not has_no_stream(cluster, there):
+        return rescue(up // 2 + 1, lost_peers(cluster))
+    remedy = form_again(cluster, there)
+    return replace(
+        remedy, title=f"If {listing(unseen)} {verb(len(unseen), 'does', 'do')} not exist: {remedy.title.lower()}"
+    )
+
+
+@check(
+    "QU002",
+    name="quorum-at-risk",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.RUNNING,),
+    explained_by=_EXPLAINED,
+)
+def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Exactly a majority of the nodes is up: if one more fails, all writes stop.
+
+    What it means: the cluster works, but has no redundancy.
+
+    How it is seen: as for QU001.
+
+    What else it could be: a node that is restarting; use --wait to check again later.
+
+    By hand: start the node that is down. Do not restart other nodes before it is healthy.
+
+    Verify: `nats server list` shows every node.
+    """
+    values, gaps = known(cluster, lambda node: node.running)
+    yield from gaps
+    down = _down(values)
+    quorum = quorum_of(cluster)
+    if down and not gaps and len(quorum.members - {*down}) == quorum.needed:
+        counted = "nodes" if quorum.size == cluster.size else "peers"
+        yield _finding(
+            cluster,
+            values,
+            down,
+            f"{_state(cluster, down)}: the quorum is at risk",
+            f"{quorum.needed} of {quorum.size} {counted} are up, the minimum for a quorum. "
+            "If one more node fails, all writes stop.",
+        )
+
+
+@check(
+    "QU004",
+    name="node-down",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.RUNNING,),
+    explained_by=_EXPLAINED,
+)
+def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node is down; the quorum is not at risk yet.
+
+    What it means: the replicas on this node are missing. The cluster works, but tolerates one failure less.
+
+    How it is seen: as for QU001. If the quorum is at risk or lost, QU002 or QU001 reports the node instead.
+
+    What else it could be: a node that is restarting; use --wait to check again later. Without system-account
+    credentials, it could also be a firewall between the doctor and the node.
+
+    By hand: start the node. If its host does not respond, check the host and the network.
+
+    Verify: `nats server list` shows every node.
+    """
+    values, gaps = known(cluster, lambda node: node.running)
+    yield from gaps
+    down = _down(values)
+    quorum = quorum_of(cluster)
+    up = len(quorum.members - {*down})
+    if down and (up > quorum.needed or (gaps and up == quorum.needed)):
+        unknown = f", the state of {len(gaps)} is unknown" if gaps else ""
+        counted = "nodes" if quorum.size == cluster.size else "peers"
+        yield _finding(
+            cluster,
+            values,
+            down,
+            _state(cluster, down),
+            f"{up - len(gaps)} of {quorum.size} {counted} are up{unknown}; {quorum.needed} are needed.",
+        )
+
+
+def _down(values: dict[str, Seen[Running]]) -> tuple[str, ...]:
+    return tuple(sorted(node for node, seen in values.items() if not seen.value.up))
+
+
+def _state(cluster: Cluster, down: tuple[str, ...]) -> str:
+    nodes = [node for node in cluster.nodes if node.name in down]
+    state = "still loading" if all(node.loading for node in nodes) else "down"
+    return f"{listing(down)} {verb(len(down), 'is', 'are')} {state}"
+
+
+def _finding(
+    cluster: Cluster,
+    values: dict[str, Seen[Running]],
+    down: tuple[str, ...],
+    title: str,
+    detail: str,
+    *further: Remedy,
+) -> Finding:
+    ends = {node.name: fatal for node in cluster.nodes if node.name in down and (fatal := fatal_line(node)) is not None}
+    stopped = [
+        node.name
+        for node in cluster.nodes
+        if node.name in down
+        and node.name not in ends
+        and isinstance(node.log, Seen)
+        and node.log.value
+        and all(log.stopped for log in node.log.value)
+    ]
+    words = [f"The log of {node} ends with: {fatal.text}." for node, fatal in ends.items()]
+    quorum = quorum_of(cluster)
+    if len(quorum.members - {*down}) >= quorum.needed and (lacking := Prediction(cluster).unavailable_without(down)):
+        streams = listing(dict.fromkeys(each.name for each in lacking), most=5)
+        words.insert(0, f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
+    words += (
+        f"{node.name} is loading {list_loading(node.loading)}."
+        for node in cluster.nodes
+        if node.name in down and node.loading
+    )
+    if stopped:
+        words.append(f"The log of {listing(stopped)} ends with a clean shutdown.")
+    return Finding(
+        title=title,
+        detail=" ".join((detail, *words)),
+        subject=Subject("cluster", "quorum"),
+        nodes=down,
+        evidence=(
+            *(
+                EvidenceEntry(node, seen.where, "up", f"{'up' if seen.value.up else 'down'}: {seen.value.how}")
+                for node, seen in sorted(values.items())
+            ),
+            *(EvidenceEntry(node, fatal.where, "no fatal line", fatal.text) for node, fatal in ends.items()),
+        ),
+        remedies=(*bring_up(cluster, down), *further),
+    )
+
+
+@check(
+    "QU003",
+    name="even-cluster",
+    severity=Severity.WARNING,
+    needs=(),
+    # servers of one name are counted apart, and one of them is to be no node
+    explained_by=(Because("RT004", Same.CLUSTER),),
+)
+def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The cluster has an even number of nodes, which adds no fault tolerance.
+
+    What it means: 4 nodes tolerate one failure, the same as 3. 2 nodes tolerate none, and have one replica of each
+    stream (specification, Cluster Sizing).
+
+    How it is seen: the doctor counts the nodes in the given directories, the servers that respond, and the routes that
+    most nodes have.
+
+    What else it could be: a node will be added or removed soon.
+
+    By hand: add a node, or remove one as the specification describes.
+
+    Verify: `nats server list` shows an odd number.
+    """
+    size = cluster.size
+    if size % 2:
+        return
+    tolerates = size - cluster.majority
+    names = tuple(node.name for node in cluster.nodes)
+    yield Finding(
+        title=f"The cluster has {size} nodes: an even number adds no fault tolerance",
+        detail=(
+            "If one of the two nodes fails, the quorum is lost: all writes stop."
+            if size == 2  # noqa: PLR2004 - a special case
+            else f"{size} nodes tolerate {plural(tolerates, 'failed node')}, the same as {size - 1} nodes."
+        ),
+        subject=Subject("cluster", "size"),
+        nodes=names,
+        evidence=tuple(
+            EvidenceEntry(node.name, "", "an odd number of nodes", f"found in: {', '.join(node.known_from)}")
+            for node in cluster.nodes
+        ),
+        remedies=(Remedy(f"Add or remove a node, so that the cluster has {size - 1} or {size + 1}", (LIST_SERVERS,)),),
+    )

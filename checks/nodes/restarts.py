@@ -1,0 +1,167 @@
+"""Servers that end without a shutdown and start again."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    FatalLine,
+    FatalReason,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Log,
+    Node,
+    Remedy,
+    Same,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.wording import minute_words
+from ..remedies.commands import SYSTEMD, read_log
+from ..remedies.starting import NAMED_PORT, fatal_line, list_loading
+
+
+@check(
+    "SV008",
+    name="server-crashing",
+    severity=Severity.ERROR,
+    needs=(Kind.LOG,),
+    explained_by=(Because("K8001", Same.NODES), Because("SV012", Same.NODES)),
+)
+def server_crashing(
+    cluster: Cluster, *, most_restarts: int = 3, recent_seconds: float = 3600
+) -> Iterator[Finding | Gap]:
+    """A server crashes or is killed repeatedly, and its service starts it again.
+
+    What it means: the node looks healthy between two crashes. After each one its replicas catch up again, and leaders
+    move. The usual causes are too little memory and a watchdog or probe that kills the server.
+
+    How it is seen: within recent_seconds, the log contains at least most_restarts starts without a preceding shutdown.
+    There is no finding if the server has since run three times as long as between its crashes. If the server runs, and
+    the log ends with 'address already in use', a second process of the node fails to start. This happens when a former
+    process still runs, or when both a container and a service use one nats.config. If the server was stopped at least
+    twice while it was loading streams, it does not get enough time to start.
+
+    What else it could be: a test of failures that kills the server on purpose.
+
+    By hand: read the log before each start, and look for 'Out of memory' in the kernel's log. The service manager also
+    logs why the process ended.
+
+    Verify: `nats server list` shows an uptime that grows.
+    """
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    for node in cluster.nodes:
+        fatal = fatal_line(node)
+        is_second = fatal is not None and fatal.reason is FatalReason.ADDRESS_IN_USE and node.is_up
+        # a server that cannot start names the reason itself
+        if node.name not in logs or (fatal is not None and not is_second):
+            continue
+        for log in logs[node.name].value:
+            interrupted = [at for at in log.interrupted if cluster.observed_at - at <= recent_seconds]
+            if len(interrupted) >= _INTERRUPTED and not node.is_up:
+                yield _interrupted(node, log, len(interrupted))
+                break
+            # in a log of several servers, one start follows another without a shutdown
+            if {*log.former_names} - {log.server_name}:
+                continue
+            crashes = [at for at in log.crashes if cluster.observed_at - at <= recent_seconds]
+            if len(crashes) >= most_restarts and _goes_on(log, crashes, cluster.observed_at):
+                yield (
+                    _started_twice(node.name, fatal, len(crashes))
+                    if fatal is not None
+                    else _crashing(node.name, log, crashes, cluster.observed_at)
+                )
+                break
+
+
+_INTERRUPTED = 2
+"""Interrupted starts from which on there is a finding. A single one can be a canceled upgrade."""
+
+
+def _interrupted(node: Node, log: Log, times: int) -> Finding:
+    streams = f" It is loading {list_loading(log.loading)}." if log.loading else ""
+    return Finding(
+        title=f"{node.name} was stopped {times} times before it had loaded its streams",
+        detail="Its ports open when all streams are loaded. A liveness probe, a start timeout or a user stops it "
+        f"before that, and the next start begins again.{streams}",
+        subject=Subject("node", node.name),
+        nodes=(node.name,),
+        evidence=(
+            EvidenceEntry(
+                node.name, log.path, "'Server is ready' after each start", f"{times} starts that ended before that"
+            ),
+        ),
+        remedies=(
+            Remedy(
+                f"Give the server of {node.name} more time to start, and wait: TimeoutStartSec of a service, "
+                "startupProbe of a pod, or start_period of a container",
+                (
+                    *read_log((node.name,), 200),
+                    Command(
+                        ("systemctl", "show", "symphony", "--property=TimeoutStartUSec,WatchdogUSec"),
+                        node.name,
+                        comment=SYSTEMD,
+                    ),
+                ),
+            ),
+        ),
+    )
+
+
+def _goes_on(log: Log, crashes: list[float], now: float) -> bool:
+    """Return whether the server could still crash: it has not run for much longer than the times before."""
+    longest = max(later - earlier for earlier, later in pairwise(crashes))
+    return not log.stopped and now - crashes[-1] <= 3 * max(longest, 60)
+
+
+def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
+    return Finding(
+        title=f"{node} crashed or was killed {len(crashes)} times in {minute_words(now - crashes[0])}",
+        detail="Its log contains no shutdown before these starts. The node is missing after each crash.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, log.path, "a shutdown before each start", f"{len(crashes)} starts without one"),),
+        remedies=(
+            Remedy(
+                f"Find out what ends the server of {node}",
+                (
+                    *read_log((node,), 200),
+                    Command(
+                        ("sudo", "journalctl", "-k", "--no-pager"), node, pipe=("grep", "-i", "-A3", "out of memory")
+                    ),
+                ),
+            ),
+        ),
+    )
+
+
+def _started_twice(node: str, fatal: FatalLine, starts: int) -> Finding:
+    port = NAMED_PORT.search(fatal.text)
+    sockets = Command(("sudo", "ss", "-ltnp", *(("sport", "=", f":{port[1]}") if port else ())), node)
+    return Finding(
+        title=f"A second process of {node} is started repeatedly, but its ports are in use",
+        detail="Each start also opens the store of the running server, which can damage it.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, fatal.where, "one process", f"{starts} starts, the last one: {fatal.text}"),),
+        remedies=(
+            Remedy(
+                f"Find both processes of {node}, and stop the one that its service manager does not start",
+                (
+                    sockets,
+                    Command(("systemctl", "status", "symphony", "--no-pager"), node),
+                    Command(("docker", "ps"), node),
+                ),
+            ),
+        ),
+    )

@@ -1,0 +1,365 @@
+"""Limits of a server: client connections, open files, its disk and its processor time."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogEvent,
+    LogKind,
+    Missing,
+    Node,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Server,
+    Severity,
+    State,
+    Subject,
+    check,
+    known,
+    size_words,
+)
+
+from ..common.ongoing_complaints import recent_events
+from ..common.wording import FULL_DISK
+from ..remedies.commands import RESTART, describe_container, edit
+
+
+@check(
+    "SV006",
+    name="server-limit",
+    severity=Severity.ERROR,
+    needs=(Kind.SERVER, Kind.LOG),
+    # streams that failed for want of a file descriptor
+    explained_by=(Because("JS017", Same.NODES, kind="setting"),),
+)
+def server_limit(
+    cluster: Cluster, *, most_percent: float = 95.0, recent_seconds: float = 3600
+) -> Iterator[Finding | Gap]:
+    """A server is at its limit of client connections, open files, JetStream requests, or replicated streams.
+
+    What it means: at max_connections the server refuses every further client, with 'maximum connections exceeded'.
+    Without a free file descriptor it accepts no connection, and JetStream cannot open its files: streams on this node
+    fail one after the other. At jetstream.limits.max_ha_assets it gets no further replicas: new buckets fail with 'no
+    suitable peers for placement'. If too many requests to the JetStream API wait, the server drops them, and clients
+    time out: they cannot create or read streams and consumers.
+
+    How it is seen: the server reports its client connections and max_connections (VARZ), and its replicated streams and
+    consumers (ha_assets) and their limit. From most_percent on it is a warning. The log contains 'too many open files'
+    or 'JetStream API queue limit reached' since the last start, within recent_seconds.
+
+    What else it could be: clients that reconnect without closing their connection, or that ask for the state of a
+    stream or consumer before each message.
+
+    By hand: find the clients that hold the connections or send the requests. Raise max_connections in nats.config, or
+    LimitNOFILE of the service, and restart the node. A higher request_queue_limit only lets more requests wait.
+
+    Verify: `nats server list` shows the connections of each server.
+    """
+    servers, gaps = known(cluster, lambda node: node.server)
+    yield from gaps
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    for node, seen in sorted(servers.items()):
+        used, limit = seen.value.connections, seen.value.max_connections
+        if limit > 0 and 100 * used >= most_percent * limit:
+            yield _connections(node, seen)
+        used, limit = seen.value.ha_assets, seen.value.max_ha_assets
+        if limit > 0 and 100 * used >= most_percent * limit:
+            yield _replicated(node, seen)
+    for kind, finding in ((LogKind.FILES, _files), (LogKind.REQUESTS, _requests)):
+        latest = dict(recent_events(cluster, logs, kind, recent_seconds))
+        for node, event in latest.items():
+            there = cluster.node(node)
+            if there is not None and not there.is_down:
+                yield finding(node, event)
+
+
+def _connections(node: str, seen: Seen[Server]) -> Finding:
+    used, limit = seen.value.connections, seen.value.max_connections
+    is_full = used >= limit
+    return Finding(
+        title=f"{node} has {used} of {limit} allowed client connections",
+        detail="The server refuses new clients with 'maximum connections exceeded'."
+        if is_full
+        else "At max_connections, the server refuses new clients.",
+        subject=Subject("setting", f"max_connections of {node}"),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, seen.where, f"fewer than max_connections {limit}", str(used)),),
+        remedies=(
+            Remedy(
+                "Find out which clients hold the connections, with system-account credentials",
+                (Command(("nats", "server", "report", "connections", "--sort", "uptime")),),
+            ),
+            edit("nats.config", (node,), "raise max_connections, if all of these clients are needed"),
+        ),
+        severity=None if is_full else Severity.WARNING,
+    )
+
+
+def _replicated(node: str, seen: Seen[Server]) -> Finding:
+    used, limit = seen.value.ha_assets, seen.value.max_ha_assets
+    return Finding(
+        title=f"{node} has {used} of {limit} allowed replicated streams and consumers",
+        detail=("New" if used >= limit else "At the limit, new")
+        + " streams get no replica on this node. With too few nodes below their limit, no stream can be created.",
+        subject=Subject("setting", f"jetstream.limits.max_ha_assets of {node}"),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, seen.where, f"fewer than max_ha_assets {limit}", str(used)),),
+        remedies=(edit("nats.config", (node,), "raise max_ha_assets in the limits block of jetstream"),),
+        severity=None if used >= limit else Severity.WARNING,
+    )
+
+
+def _files(node: str, event: LogEvent) -> Finding:
+    return Finding(
+        title=f"{node} has too many open files",
+        detail="The server cannot open stream files or accept connections.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, event.where, "a free file descriptor", event.text),),
+        remedies=(
+            Remedy(
+                f"On {node}, set LimitNOFILE=65536 in section [Service] of the Symphony service, then restart it",
+                (
+                    Command(("systemctl", "show", "symphony", "--property=LimitNOFILE"), node),
+                    Command(("sudo", "systemctl", "edit", "symphony"), node),
+                    Command(RESTART.arguments, node, operation=RESTART.operation),
+                ),
+                Risk.DISRUPTIVE,
+            ),
+        ),
+    )
+
+
+def _requests(node: str, event: LogEvent) -> Finding:
+    return Finding(
+        title=f"{node} drops requests to the JetStream API",
+        detail="Clients send more requests than the server can answer. Requests that are dropped time out.",
+        subject=Subject("setting", f"jetstream.request_queue_limit of {node}"),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, event.where, "an answer to each request", event.text),),
+        remedies=(
+            Remedy(
+                "Find out which clients send the most messages, with system-account credentials",
+                (Command(("nats", "server", "report", "connections", "--sort", "in-msgs")),),
+            ),
+        ),
+    )
+
+
+_STALLED = 3
+"""Threads that wait for a disk: a single one may be a large file that is being written."""
+
+_NOT_HERE = Missing(State.ABSENT, "no server of the cluster runs where the doctor reads files")
+
+
+@check(
+    "SV007",
+    name="disk-stalled",
+    severity=Severity.ERROR,
+    needs=(Kind.DISK_WAITS,),
+    explained_by=(FULL_DISK,),
+)
+def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[Finding | Gap]:
+    """A server waits for its disk: for seconds at a time, or for a large part of the time.
+
+    What it means: replicas on this node fall behind and become unhealthy, and clients time out, although the server is
+    up. It can last for hours. A restart does not help: a process that waits for a disk cannot even be killed.
+
+    How it is seen: threads of the server are in the state of uninterruptible sleep (D) and have not been awake for 2
+    seconds (/proc), or the server has waited for its disk for at least least_percent of the last minute (io.pressure of
+    its cgroup). The doctor looks on its own machine, on the hosts of ssh:// nodes and in containers.
+
+    What else it could be: a backup or another program that uses all of the disk's throughput.
+
+    By hand: look for errors of the disk in the kernel's log. The server of a network volume (NFS, iSCSI) may be gone,
+    and a cloud volume may have used up its quota. With sync_interval: always in nats.config, the server waits for its
+    disk at each message.
+
+    Verify: `symphony-doctor run` on the node.
+    """
+    values, gaps = known(cluster, lambda node: node.disk_waits)
+    yield from gaps
+    if not values:
+        yield Gap(None, _NOT_HERE)
+    for name, seen in sorted(values.items()):
+        waits, node = seen.value, cluster.node(name)
+        evidence = []
+        if waits.waiting:
+            expected = f"no thread that waits longer than {waits.seconds:g} s"
+            evidence.append(EvidenceEntry(name, seen.where, expected, f"{waits.waiting} of {waits.threads} threads"))
+        if waits.percent >= least_percent and node is not None and not node.loading:
+            expected = f"less than {least_percent:g} %"
+            evidence.append(EvidenceEntry(name, "io.pressure of its cgroup", expected, f"{waits.percent:.0f} %"))
+        if not evidence:
+            continue
+        detail = (
+            "Single reads or writes take seconds. A restart does not help."
+            if waits.waiting
+            else f"It waited {waits.percent:.0f} % of the last minute. A restart does not help."
+        )
+        yield Finding(
+            title=f"The server of {name} waits for its disk",
+            detail=detail,
+            subject=Subject("node", name),
+            nodes=(name,),
+            evidence=tuple(evidence),
+            remedies=(
+                Remedy(
+                    f"Check the disk of {name} for errors, a lost network volume or a used-up quota",
+                    (Command(("sudo", "journalctl", "-k", "-n", "50", "--no-pager"), name),),
+                ),
+            ),
+            severity=None if waits.waiting >= _STALLED else Severity.WARNING,
+        )
+
+
+@check(
+    "SV009",
+    name="server-stalled",
+    severity=Severity.ERROR,
+    needs=(Kind.LOG,),
+    explained_by=(FULL_DISK, Because("SV007", Same.NODES)),
+)
+def server_stalled(
+    cluster: Cluster,
+    *,
+    least_stalls: float = 3,
+    least_seconds: float = 10,
+    recent_seconds: float = 600,
+    throttled_percent: float = 10.0,
+) -> Iterator[Finding | Gap]:
+    """A server stalls for seconds at a time, because it lacks processor time or its disk is slow.
+
+    What it means: streams get new leaders again and again, replicas fall behind, and clients time out. If only single
+    requests take seconds, clients that create or look up streams and consumers time out. A restart does not help.
+
+    How it is seen: the log contains 'Readloop processing time', or 'Internal subscription on ... took too long' for
+    single requests, at least least_stalls times over least_seconds or longer, and the last time within recent_seconds.
+    If the server has a CPU limit, Linux counts how often it stopped the server because of it (cpu.stat of its cgroup).
+    From throttled_percent on, the limit is the cause.
+
+    What else it could be: other programs on the same machine, a virtual machine that is moved or gets too little time
+    from its host, or a disk that is too slow. Single requests also take long if they need many messages of a large
+    stream, such as a list of all its subjects, or a new consumer with a filter.
+
+    By hand: raise the CPU limit, which is resources.limits.cpu in Kubernetes, cpus in a Compose file and CPUQuota in a
+    systemd unit. Without a limit, compare the files cpu and io in /proc/pressure: they show in how many percent of
+    the time programs waited.
+
+    Verify: the log contains no further such lines.
+    """
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    stalls: dict[str, LogEvent] = {}
+    for node, event in recent_events(cluster, logs, LogKind.STALLED, recent_seconds):
+        is_ongoing = event.count >= least_stalls and event.lasted is not None and event.lasted >= least_seconds
+        # a server that stalls as a whole is also slow for each request
+        if is_ongoing and (not event.about or node not in stalls):
+            stalls[node] = event
+    for node, event in stalls.items():
+        there = cluster.node(node)
+        if there is not None and not there.is_down:
+            yield _stalled(there, event, throttled_percent)
+
+
+@check(
+    "SV012",
+    name="memory-limit",
+    severity=Severity.WARNING,
+    needs=(Kind.MEMORY_USE,),
+    explained_by=(Because("K8001", Same.NODES),),
+)
+def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Finding | Gap]:
+    """A server uses nearly all the memory that it may use: Linux kills it at the limit.
+
+    What it means: the node is missing after each kill, and its replicas catch up again. If all nodes have the same
+    limit and load, they are killed one after the other.
+
+    How it is seen: the cgroup of the server has a memory limit, and the server uses at least most_percent of it. Cached
+    files do not count, because Linux drops them first. The server's host must be readable.
+
+    What else it could be: streams and buckets in memory that are meant to be so large, or clients that read too slowly,
+    whose messages wait in the memory of the server.
+
+    By hand: raise the memory limit, which is resources.limits.memory in Kubernetes, mem_limit in a Compose file and
+    MemoryMax in a systemd unit. Set the environment variable GOMEMLIMIT of the server to 90 % of the limit: the Go
+    runtime does not know the limit by itself.
+
+    Verify: `nats server list` shows less memory, and an uptime that grows.
+    """
+    uses, gaps = known(cluster, lambda node: node.memory_use)
+    yield from gaps
+    if not uses:
+        yield Gap(None, _NOT_HERE)
+    for name, seen in sorted(uses.items()):
+        node, use = cluster.node(name), seen.value
+        if node is None or use.percent < most_percent:
+            continue
+        yield Finding(
+            title=f"{name} uses {use.percent:.0f} % of its memory limit",
+            detail="At the limit, Linux kills the server. Its replicas are missing until it has started again.",
+            subject=Subject("node", name),
+            nodes=(name,),
+            evidence=(
+                EvidenceEntry(
+                    name,
+                    seen.where,
+                    f"less than {most_percent:g} %",
+                    f"{size_words(use.used)} of {size_words(use.limit)}",
+                ),
+            ),
+            remedies=(
+                Remedy(
+                    f"Raise the memory limit of {name}, and set GOMEMLIMIT to 90 % of it. This shows the limit",
+                    (_shown_limit(node, "MemoryMax"),),
+                ),
+            ),
+        )
+
+
+def _shown_limit(node: Node, setting: str) -> Command:
+    """Return the command that shows a limit of a node: of its pod, else the setting of its unit."""
+    if isinstance(node.pod, Seen):
+        return describe_container(node.pod.value)
+    return Command(("systemctl", "show", "symphony", f"--property={setting}"), node.name)
+
+
+def _stalled(node: Node, event: LogEvent, throttled_percent: float) -> Finding:
+    name, limit = node.name, node.cpu_throttling
+    evidence = [EvidenceEntry(name, event.where, "messages that are processed at once", event.text)]
+    if event.about:
+        title = f"{name} takes seconds for single requests"
+        detail = "Clients that create or look up streams and consumers time out. A restart does not help."
+    else:
+        title = f"{name} stalls for seconds at a time"
+        detail = "Streams change their leaders, replicas fall behind, and clients time out. A restart does not help."
+    if isinstance(limit, Seen) and limit.value.percent >= throttled_percent:
+        title += ", because of its CPU limit"
+        stopped = f"the server is stopped in {limit.value.percent:.0f} % of the time periods"
+        evidence.insert(0, EvidenceEntry(name, limit.where, "a sufficient CPU limit", stopped))
+        shown = _shown_limit(node, "CPUQuotaPerSecUSec")
+        remedy = Remedy(f"Raise or remove the CPU limit of {name}. This shows it", (shown,))
+    else:
+        remedy = Remedy(
+            f"Find out whether {name} lacks processor time (cpu) or has a slow disk (io)",
+            (Command(("grep", "avg", "/proc/pressure/cpu", "/proc/pressure/io"), name),),
+        )
+    return Finding(
+        title=title,
+        detail=detail,
+        subject=Subject("node", name),
+        nodes=(name,),
+        evidence=tuple(evidence),
+        remedies=(remedy,),
+        severity=Severity.WARNING if event.about else None,
+    )

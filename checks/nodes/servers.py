@@ -1,0 +1,358 @@
+"""Servers: their health by their own word, their versions, their clocks, their slow consumers."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    Evidence,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Ping,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Server,
+    Severity,
+    Subject,
+    check,
+    groups,
+    known,
+    on_each,
+)
+
+from ..common.clocks import THIS_MACHINE, Clock, electing, odd_clocks
+from ..common.wording import (
+    DIVIDED,
+    LESS_REDUNDANT,
+    SLOW_SERVER,
+    STORE_FAILS,
+    STORE_OUTDATED,
+    differing,
+    listing,
+    plural,
+    verb,
+)
+from ..remedies.commands import LIST_SERVERS, option, restart
+
+_DAY, _HOUR = 86_400, 3600
+_MOST_DIGITS = 20
+
+
+@check(
+    "SV004",
+    name="server-unhealthy",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.HEALTH,),
+    explained_by=(
+        Because("QU001", Same.CLUSTER),
+        *DIVIDED,
+        Because("RT001", Same.NODES),
+        Because("RT004", Same.NODES),
+        Because("RT007", Same.NODES),
+        Because("CF002", Same.NODES),
+        *STORE_OUTDATED,
+        Because("RT006", Same.NODES),
+        Because("JS006", Same.CLUSTER),
+        Because("JS004", Same.NODES),
+        Because("AC001", Same.NODES),
+        Because("AC003", Same.NODES),
+        Because("AC008", Same.NODES),
+        Because("AC009", Same.CLUSTER),
+        Because("AC005", Same.NODES),
+        Because("SV006", Same.NODES, kind="node"),
+        *SLOW_SERVER,
+        Because("JS002", Same.NODES),
+        Because("JS003", Same.NODES),
+        *LESS_REDUNDANT,
+        # of three nodes, one that is cut off and one without JetStream cost the third its majority
+        Because("RT006", Same.CLUSTER),
+        Because("CF002", Same.CLUSTER),
+    ),
+)
+def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator[Finding | Gap]:
+    """A server reports that it is not healthy.
+
+    What it means: the server is behind the meta leader, or a stream or consumer on it is missing or behind.
+
+    How it is seen: HEALTHZ of each server. It covers only that server: it is 'ok' even if a replica on another server
+    is missing.
+
+    What else it could be: a server that has just started and is catching up. Use --wait to check again later. While no
+    node is down, the check is skipped for a server until settling_seconds after its start. A server that copies a
+    stream, as after a scale-up, is information only.
+
+    By hand: read the message. It names the account, the stream and the consumer.
+
+    Verify: `nats server request jetstream-health` returns ok.
+    """
+    values, gaps = known(cluster, lambda node: node.health)
+    yield from gaps
+    young = {gap.node: gap for gap in electing(cluster, settling_seconds)}
+    for node, seen in sorted(values.items()):
+        if seen.value.ok:
+            continue
+        if node in young:
+            yield young[node]
+            continue
+        problems = seen.value.problems or ("no reason reported",)
+        # as after a scale-up; JS003 reports a replica that does not get nearer to its leader
+        is_copying = all("catching up" in problem for problem in problems)
+        yield Finding(
+            title=f"{node} is not healthy: {problems[0]}",
+            detail="Reported by the health check of the server."
+            + (" The server is copying the stream from its leader." if is_copying else ""),
+            subject=Subject("node", node),
+            nodes=(node,),
+            evidence=tuple(EvidenceEntry(node, "HEALTHZ", "ok", problem) for problem in problems[:10]),
+            remedies=(
+                *((restart((node,), "the server then loads the stream"),) if _misses_stream(problems) else ()),
+                Remedy(
+                    f"Check the log of {node} from the time when the problem began",
+                    (Command(("sudo", "journalctl", "-u", "symphony", "-n", "200", "--no-pager"), node),),
+                ),
+            ),
+            severity=Severity.INFO if is_copying else None,
+        )
+
+
+def _misses_stream(problems: tuple[str, ...]) -> bool:
+    """Return whether a server did not load a stream at its start: it does not try again."""
+    return any("stream not found" in each or "group node missing" in each for each in problems)
+
+
+@check(
+    "SV014",
+    name="changes-not-applied",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.META_GROUP,),
+    explained_by=STORE_FAILS,
+)
+def changes_not_applied(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A server no longer applies changes to streams and consumers.
+
+    What it means: the node gets no replicas of new streams, and keeps the old configuration of existing ones. It still
+    counts towards the quorum.
+
+    How it is seen: the server knows more changes than it has applied (committed and applied of the meta group, RAFTZ),
+    and applies none of them within 2 seconds.
+
+    What else it could be: a change that takes long, such as the deletion of a very large stream. Use --wait to check
+    again later.
+
+    By hand: restart the node. Reapplying the configuration of a stream does not help.
+
+    Verify: `nats server request jetstream-health` returns ok.
+    """
+    values, gaps = known(cluster, lambda node: node.meta_group)
+    yield from gaps
+    for name, seen in sorted(values.items()):
+        if waiting := seen.value.stuck_changes:
+            yield Finding(
+                title=f"{name} no longer applies changes to streams and consumers",
+                detail="It does not create replicas of new streams. Reapplying a stream configuration does not help.",
+                subject=Subject("node", name),
+                nodes=(name,),
+                evidence=(
+                    EvidenceEntry(name, seen.where, "all changes applied", f"{plural(waiting, 'change')} waiting"),
+                ),
+                remedies=(restart((name,), "the server then applies them"),),
+            )
+
+
+@check(
+    "SV001",
+    name="version-skew",
+    severity=Severity.WARNING,
+    needs=(Kind.VERSION,),
+    explained_by=(Because("JS017", Same.NODES),),
+    compares=True,
+)
+def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Servers of the cluster run different versions of nats-server.
+
+    What it means: mixed versions are supported only during an upgrade. A stream that uses features of the newer version
+    goes offline on older servers.
+
+    How it is seen: the version in VARZ, else in the greeting of the client port.
+
+    What else it could be: an upgrade in progress.
+
+    By hand: upgrade the older nodes to the newest version, one at a time, and wait until each is healthy. Do not
+    downgrade a node that has run the newer version.
+
+    Verify: `nats server list` shows one version.
+    """
+    values, gaps = known(cluster, lambda node: node.version)
+    yield from gaps
+    versions = {node: seen.value for node, seen in values.items()}
+    grouped = groups(values, lambda version: version)
+    if len(grouped) < 2:  # noqa: PLR2004 - one version is none too many
+        return
+    newest = max(versions.values(), key=_release)
+    behind = tuple(sorted(node for node, version in versions.items() if version != newest))
+    yield Finding(
+        title=f"The servers run different versions: {listing(sorted(set(versions.values()), key=_release))}",
+        detail=f"{listing(behind)} {verb(len(behind), 'runs', 'run')} an older version than the other nodes.",
+        subject=Subject("cluster", "version"),
+        nodes=differing(grouped),
+        evidence=tuple(EvidenceEntry(node, seen.where, newest, seen.value) for node, seen in sorted(values.items())),
+        remedies=(
+            Remedy(
+                f"Upgrade {listing(behind)} to {newest}, one node at a time, and wait for each to be healthy",
+                (LIST_SERVERS, Command(("symphony-doctor", "run", "--wait", "5m"))),
+                Risk.DISRUPTIVE,
+            ),
+        ),
+    )
+
+
+def _release(version: str) -> tuple[tuple[int, ...], bool, str]:
+    """Order versions: by their numbers, a pre-release before its release."""
+    numbers, _, rest = version.partition("-")
+    return (
+        tuple(int(part) for part in numbers.split(".") if part.isdecimal() and len(part) < _MOST_DIGITS),
+        not rest,
+        rest,
+    )
+
+
+@check("SV002", name="clock-skew", severity=Severity.WARNING, needs=(Kind.SERVER,), compares=True)
+def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Finding | Gap]:
+    """The clocks of servers differ by more than a second.
+
+    What it means: a server whose clock is behind refuses a new JWT, because it is not valid yet. Certificates and JWTs
+    expire too early or too late. The times of messages and log lines cannot be compared. Raft does not depend on the
+    clock.
+
+    How it is seen: the doctor compares the time in VARZ or STATZ with the clock of this machine, and subtracts half of
+    the round trip time as the possible error. If all servers agree and only this machine differs, the finding is info.
+
+    What else it could be: a virtual machine that was paused. Its clock is corrected within minutes.
+
+    By hand: check that time synchronisation runs on the node (chrony, systemd-timesyncd, ntpd) and reaches its source.
+
+    Verify: `timedatectl` on the node shows 'System clock synchronized: yes'.
+    """
+    values, gaps = known(cluster, _clock)
+    yield from gaps
+    clocks = {node: Clock(seen.value.clock_offset, seen.value.round_trip / 2) for node, seen in sorted(values.items())}
+    odd, reference = odd_clocks(clocks, most_seconds)
+    if not odd:
+        return
+    detail = "Each server checks JWTs and certificates by its own clock. With a wrong clock, it refuses valid ones."
+    severity = None
+    if THIS_MACHINE not in odd:
+        shown = ", ".join(f"{node} is {_ahead(clocks[node].offset - reference, 'them')}" for node in odd)
+        subject = verb(len(odd), f"clock of {odd[0]} differs", f"clocks of {listing(odd)} differ")
+        title = f"The {subject} from the others: {shown}"
+    elif len(clocks) == 1:
+        odd = tuple(clocks)
+        title = f"The clock of {odd[0]} is {_ahead(reference, 'that of this machine')}: one of the two is wrong"
+    else:
+        odd, severity = (), Severity.INFO
+        title = f"The clock of this machine is {_ahead(-reference, 'those of all servers')}"
+        detail = "The doctor checks expiry dates by the clock of this machine."
+    yield Finding(
+        title=title,
+        detail=detail,
+        subject=Subject("cluster", "clocks"),
+        nodes=odd,
+        evidence=tuple(
+            EvidenceEntry(
+                node,
+                values[node].where,
+                f"clocks within {most_seconds:g} s of each other",
+                f"{_ahead(clock.offset, 'that of this machine')}, give or take {clock.uncertainty:.3f} s",
+            )
+            for node, clock in clocks.items()
+        ),
+        remedies=(
+            Remedy(
+                f"Check on {listing(odd) or 'this machine'} why the clock is not synchronised",
+                on_each(
+                    odd or (THIS_MACHINE,),
+                    Command(("timedatectl",)),
+                    Command(("chronyc", "tracking"), comment="chrony"),
+                    Command(("timedatectl", "timesync-status"), comment="or systemd-timesyncd"),
+                ),
+            ),
+        ),
+        severity=severity,
+    )
+
+
+def _clock(node: Node) -> Evidence[Server | Ping]:
+    return node.ping if isinstance(node.server, Missing) and isinstance(node.ping, Seen) else node.server
+
+
+def _ahead(seconds: float, other: str) -> str:
+    size = abs(seconds)
+    return f"{_since(size) if size >= _HOUR else f'{size:.1f} s'} {'ahead of' if seconds > 0 else 'behind'} {other}"
+
+
+@check("SV005", name="slow-consumers", severity=Severity.WARNING, needs=(Kind.SERVER,), explained_by=SLOW_SERVER)
+def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[Finding | Gap]:
+    """A server disconnects clients or routes that read too slowly.
+
+    What it means: such a client loses its connection and, without JetStream, some messages. A slow route means that the
+    other server or the network is too slow, which delays replication.
+
+    How it is seen: VARZ reports the number of slow consumers since the server's start. The doctor divides it by the
+    days since then, at least one. More than most_per_day is a finding.
+
+    What else it could be: one client that was suspended and resumed several times.
+
+    By hand: look for 'Slow Consumer Detected' in the server's log. Make the client faster, or distribute its work with
+    a queue group. For a route, check the network.
+
+    Verify: the column Slow of `nats server list` does not increase.
+    """
+    values, gaps = known(cluster, lambda node: node.server)
+    yield from gaps
+    for node, seen in sorted(values.items()):
+        days = max(1.0, (cluster.observed_at - seen.value.started_at) / _DAY)
+        if seen.value.slow_consumers > most_per_day * days:
+            yield _slow(node, seen, cluster.observed_at, most_per_day)
+
+
+def _slow(node: str, seen: Seen[Server], now: float, most_per_day: float) -> Finding:
+    server = seen.value
+    routes = f", including {plural(server.slow_routes, 'route')} to other servers" if server.slow_routes else ""
+    return Finding(
+        title=f"{node} had {plural(server.slow_consumers, 'slow consumer')} in the {_since(now - server.started_at)} "
+        "since its start",
+        detail=f"The server disconnected them because they read too slowly{routes}.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(
+            EvidenceEntry(node, seen.where, f"at most {most_per_day:g} a day", f"{server.slow_consumers}{routes}"),
+        ),
+        remedies=(
+            Remedy(
+                "Identify the slow clients in the server's log and in the list of closed connections",
+                (
+                    Command(
+                        ("sudo", "journalctl", "-u", "symphony", "--no-pager"), node, pipe=("grep", "Slow Consumer")
+                    ),
+                    Command(("nats", "server", "report", "connections", "--state", "closed", *option("--host", node))),
+                ),
+            ),
+        ),
+    )
+
+
+def _since(seconds: float) -> str:
+    for size, word in ((_DAY, "day"), (_HOUR, "hour"), (60, "minute")):
+        if seconds >= size:
+            return plural(int(seconds // size), word)
+    return plural(max(1, int(seconds)), "second")

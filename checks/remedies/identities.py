@@ -1,0 +1,345 @@
+"""Choice of the identity to keep when nodes have different ones, and the steps to share it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    SYSTEM_BUCKETS,
+    Cluster,
+    Command,
+    Copies,
+    Missing,
+    Node,
+    Operation,
+    Prediction,
+    Remedy,
+    Risk,
+    Seen,
+    StreamKey,
+    former_system_account,
+    groups,
+    held_streams,
+    known,
+    path_argument,
+    pod_of,
+)
+
+from ..common.wording import listing, plural, verb
+from .commands import PREPARED_START, STOP, WAIT, copy_files, open_file
+from .procedures import (
+    accounts_of,
+    aside,
+    copy_accounts,
+    copy_store,
+    discard,
+    move_store_aside,
+    own_server,
+    restore_stream,
+    step,
+    storage_of,
+    store_aside,
+)
+
+_MOST_STREAMS = 50
+
+
+def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str, ...]:
+    """Return the group of nodes whose identity the others get: that of the data, however many nodes have another one.
+
+    Where the groups hold copies of the same streams they were one cluster, and the identity of most nodes is kept.
+    """
+    former = {account for node in cluster.nodes if (account := former_system_account(node)) is not None}
+    for group in grouped:
+        if len(former) == 1 and former == {_system_account(cluster, name) for name in group}:
+            return group  # its meta group is the one that knows the streams
+    largest, richest = grouped[0], max(grouped, key=lambda group: weight(cluster, group))
+    was_one = _streams_of(cluster, largest) & _streams_of(cluster, richest) or not _streams_of(cluster, richest)
+    return largest if was_one and len(largest) > len(grouped[1]) else richest
+
+
+def weight(cluster: Cluster, names: Iterable[str]) -> tuple[int, int, int]:
+    """Return how much data some nodes hold: streams of users, then all streams, then the messages that users wrote."""
+    every = tuple(names)
+    data = data_of(cluster, every)
+    streams = (cluster.stream(key.account, key.name) for key in data)
+    copies = Copies(cluster)
+    messages = sum(
+        max((copy.last for copy in copies.of(each).values() if copy.node in every), default=0)
+        for each in filter(None, streams)
+    )
+    return len(data), len(_streams_of(cluster, every)), messages
+
+
+def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the nodes whose operator is kept, and those with another one; nothing where all have the same."""
+    operators, _ = known(cluster, lambda node: node.operator)
+    grouped = groups(operators, lambda operator: frozenset(operator.keys))
+    if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
+        return (), ()
+    kept = group_to_keep(cluster, grouped)
+    return kept, tuple(sorted(set(operators) - set(kept)))
+
+
+def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
+    """Return the directories for `symphony-doctor join` with the data of one node; ``None`` where it cannot be used.
+
+    It needs the directories of all nodes, and does not take over the meta group of a cluster that lost its quorum.
+    """
+    places = {
+        node.name: node.directory if node.directory.startswith("ssh://") else path_argument(node.directory)
+        for node in cluster.nodes
+        if node.directory and pod_of(node) is None
+    }
+    unknown = has_unknown_data(cluster, places)
+    if len(places) < cluster.size or cluster.foreign_servers or Prediction(cluster).assignments or unknown:
+        return None
+    return (places.pop(primary), *places.values())
+
+
+def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tuple[str, ...]) -> Remedy:
+    """Keep the data of one identity in the cluster. That of the others stays on their disks: accounts cannot merge."""
+    nodes = [_node(cluster, name) for name in foreign]
+    # a temporary key needs a response from every connected server, and those of another identity give none
+    running = (node.name for node in cluster.nodes if node.name != primary and node.is_up)
+    stop = [command for name in running for command in step("Stop the other nodes", STOP, node=name)]
+    # join reads the streams from the running server
+    start = step(
+        f"Start only {primary}. No other node has its identity, so it deletes nothing",
+        PREPARED_START,
+        Command(("sleep", "10")),
+        node=primary,
+    )
+    # credentials that the doctor was given can be those of another identity
+    is_rejected = _node(cluster, primary).is_up and isinstance(_node(cluster, primary).server, Missing)
+    account = _system_account(cluster, primary) if is_rejected else None
+    heading = "The data of the first node stays. Give system credentials of that node with --creds"
+    return Remedy(
+        f"Keep the data of {primary}, and join the other nodes to it. "
+        f"The data of {listing(node.name for node in nodes)} is moved aside and stays on the disk",
+        (
+            *stop,
+            *(() if _node(cluster, primary).is_up else start),
+            *(Command((), comment=heading, discards=discard(node, held_streams(node))) for node in nodes),
+            Command(("symphony-doctor", "join", *places), comment=heading, account=account),
+        ),
+        Risk.DISRUPTIVE,
+        "cluster.join",
+        (("primary", primary),),
+    )
+
+
+def choice_of_data(cluster: Cluster, names: Iterable[str]) -> str:
+    """Return the decision between nodes of several identities, with what each of them holds."""
+    weights = {name: weight(cluster, (name,)) for name in names}
+    holdings = (
+        f"{name} has {plural(streams, 'stream')}"
+        + (f", and users wrote at least {plural(messages, 'message')}" if messages else "")
+        for name, (_, streams, messages) in sorted(weights.items(), key=lambda item: item[1], reverse=True)
+    )
+    return f"Decide whose data stays in the cluster: {'; '.join(holdings)}"
+
+
+def source_of(cluster: Cluster, group: Iterable[str]) -> str:
+    """Return the node of a group to copy the configuration from: the one that holds the most streams."""
+    return max(group, key=lambda name: len(_streams_of(cluster, (name,))))
+
+
+def data_of(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamKey]:
+    """Return the streams on the disks of some nodes, without the buckets that Symphony makes by itself."""
+    return frozenset(key for key in _streams_of(cluster, names) if key.name not in SYSTEM_BUCKETS)
+
+
+def has_unknown_data(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
+    """Return the nodes of which it is not known what they hold."""
+    return tuple(
+        node.name
+        for node in map(cluster.node, names)
+        if node is not None
+        and not isinstance(node.streams, Seen)
+        and isinstance(node.stream_directories, Missing)
+        and not node.stream_directories.is_absence
+    )
+
+
+def _streams_of(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamKey]:
+    nodes = filter(None, map(cluster.node, names))
+    return frozenset[StreamKey]().union(*map(held_streams, nodes))
+
+
+def _system_account(cluster: Cluster, name: str) -> str | None:
+    node = cluster.node(name)
+    return node.system_account.value if node is not None and isinstance(node.system_account, Seen) else None
+
+
+def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str]) -> Remedy:
+    """Give some nodes the identity of ``kept``, one node after the other; nothing that they hold is deleted.
+
+    ``accounts/`` is replaced, or the discarded accounts would spread to all nodes. ``storage/`` is moved aside unless
+    it belongs to the meta group that is kept. Streams that only the others have are backed up before and restored.
+    """
+    source, targets = source_of(cluster, kept), tuple(others)
+    unknown = has_unknown_data(cluster, (*kept, *targets))
+    if unknown:
+        return _read_stores(cluster, unknown)
+    own = data_of(cluster, targets) - data_of(cluster, kept)
+    keeping = (name for name in targets if keeps_store(cluster, kept[0], _node(cluster, name)))
+    lost = tuple(sorted(own - _streams_of(cluster, keeping)))
+    foreign = [name for name in targets if not keeps_store(cluster, source, _node(cluster, name))]
+    # empty stores would outvote the only copy of the data
+    at_once = len(foreign) >= cluster.majority and bool(_streams_of(cluster, kept))
+    commands = [*_back_up(cluster, targets, lost)]
+    for name in targets:
+        commands += _replace(cluster, source, _node(cluster, name), lost, starts=not at_once)
+    if at_once:
+        commands += _start_with_copies(cluster, source, foreign)
+    commands += _restore(cluster, source, targets, lost)
+    backup = f"Back up {plural(len(lost), 'stream')} of {listing(targets)} first. Then copy" if lost else "Copy"
+    return Remedy(
+        f"{backup} symphony.config and nats.config from {source} to {listing(targets)}"
+        + (", one node at a time" if len(targets) > 1 and not at_once else "")
+        + ". In the copy, set the node's own network.uiport, server_name, ports and cluster block"
+        + (f". Then copy the storage of {source}" if at_once else ""),
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _read_stores(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
+    """Ask for the evidence without which the only copy of the data could be moved aside."""
+    return Remedy(
+        f"Run symphony-doctor again once it can read the {verb(len(names), 'store', 'stores')} of {listing(names)}. "
+        "The identity to keep depends on the data there",
+        tuple(Command(("sudo", "ls", "-l", path_argument(storage_of(_node(cluster, name)))), name) for name in names),
+    )
+
+
+def keeps_store(cluster: Cluster, source: str, node: Node) -> bool:
+    """Return whether a store has the state of the meta group that is kept."""
+    account = _system_account(cluster, source)
+    return account is not None and account in _accounts(node)
+
+
+def _accounts(node: Node) -> tuple[str, ...]:
+    """Return the accounts that have a directory in the store."""
+    return node.store.value.accounts if isinstance(node.store, Seen) else ()
+
+
+def _replace(
+    cluster: Cluster, source: str, node: Node, saved: Iterable[StreamKey], *, starts: bool
+) -> Iterator[Command]:
+    moved: dict[str, str] = {}
+    store: Iterable[Command] = ()
+    storage = storage_of(node)
+    if not keeps_store(cluster, source, node):
+        if not (isinstance(node.store, Missing) and node.store.is_absence):
+            unsaved = discard(node, data_of(cluster, (node.name,)).difference(saved))
+            store = move_store_aside(node, store_aside(cluster, node), unsaved)
+    elif (own := _system_account(cluster, node.name)) != _system_account(cluster, source) and own in _accounts(node):
+        # the meta group that the node began with its own system account, if it has started since
+        moved[f"{storage}/jetstream/{own}"] = f"{storage}.{own}"
+    if not (isinstance(node.account_files, Missing) and node.account_files.is_absence):
+        accounts = accounts_of(node)
+        moved[accounts] = aside(cluster, accounts)
+    yield from step(
+        f"Stop {node.name} and move its data aside",
+        STOP,
+        *store,
+        *(Command(("sudo", "mv", "-T", path_argument(old), path_argument(new))) for old, new in moved.items()),
+        node=node.name,
+    )
+    yield from copy_accounts(f"Copy the account JWTs of {source} to {node.name}", _node(cluster, source), node)
+    yield from step(
+        f"Copy the configuration of {source}. Set the uiport, server_name, ports and cluster block of {node.name}",
+        copy_files(source, "."),
+        open_file("symphony.config", "nats.config"),
+        *((_START,) if starts else ()),
+        node=node.name,
+    )
+    if starts:
+        yield from step(f"Wait until {node.name} is healthy", WAIT)
+
+
+_START = replace(PREPARED_START, operation=Operation.REPLACE)
+
+
+def _start_with_copies(cluster: Cluster, source: str, targets: list[str]) -> Iterator[Command]:
+    """Yield the commands that give the store of one node to others, and start all nodes with it."""
+    yield from step(f"Stop {source} and copy its storage", STOP, node=source)
+    for name in targets:
+        yield from step(
+            f"Stop {source} and copy its storage",
+            *copy_store(_node(cluster, source), _node(cluster, name)),
+        )
+    for node in cluster.nodes:
+        start = _START if node.name in targets else PREPARED_START
+        yield from step("Only if all copies succeeded: start all nodes", start, node=node.name)
+    yield from step("Wait until the cluster is healthy", WAIT)
+
+
+def _node(cluster: Cluster, name: str) -> Node:
+    return next(node for node in cluster.nodes if node.name == name)
+
+
+def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[StreamKey]) -> Iterator[Command]:
+    """Yield the commands that save streams of nodes whose identity is given up, while they still have it."""
+    left = set(streams)
+    for name in targets:
+        node = cluster.node(name)
+        own = sorted(left & held_streams(node)) if node is not None else []
+        if node is None or not own:
+            continue
+        left.difference_update(own)
+        is_served = isinstance(node.jetstream, Seen) and (
+            node.jetstream.value.meta is None or bool(node.jetstream.value.meta.leader)
+        )
+        if not is_served:
+            yield from step(
+                f"Remove the cluster block of {name} and start it alone",
+                STOP,
+                open_file("nats.config"),
+                PREPARED_START,
+                Command(("sleep", "10")),
+                node=name,
+            )
+        for account in dict.fromkeys(each.account for each in own):
+            yield from step(
+                f"Back up, with credentials of account {owner(cluster, account)}",
+                Command(("nats", "backup", "account", f"backup-{account[:8]}", "-f", *own_server(cluster, name))),
+                node=name,
+                account=account,
+            )
+
+
+def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Iterable[StreamKey]) -> Iterator[Command]:
+    """Yield the commands that restore streams, each on the host that has its backup.
+
+    Accounts of two identities are matched by their names. A stream whose name is then in use stays in its backup.
+    """
+    taken = {(owner(cluster, key.account), key.name) for key in _streams_of(cluster, (source,))}
+    held = {name: held_streams(_node(cluster, name)) for name in targets}
+    every = tuple(streams)
+    for key in every[:_MOST_STREAMS]:
+        holder = next(name for name, there in held.items() if key in there)
+        account = owner(cluster, key.account)
+        if (account, key.name) in taken:
+            yield from step(
+                f"Account {account} has another {key.name}. That of {holder} stays in its backup", node=holder
+            )
+            continue
+        taken.add((account, key.name))
+        yield from step(
+            f"Restore, with credentials that {source} accepts for account {account}",
+            restore_stream(cluster, key),
+            node=holder,
+            account=key.account,
+        )
+    if len(every) > _MOST_STREAMS:
+        yield from step(f"Restore the other {len(every) - _MOST_STREAMS} streams in the same way")
+
+
+def owner(cluster: Cluster, key: str) -> str:
+    """Name an account in a heading: by its name, else by its key."""
+    account = cluster.account(key)
+    return account.name if account is not None and account.name else key

@@ -1,0 +1,185 @@
+"""Remedies that change a stream: with the nats command line where that is known to be safe, else with the doctor."""
+
+from __future__ import annotations
+
+import re
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    Command,
+    Discard,
+    Need,
+    Remedy,
+    Risk,
+    Shortage,
+    Stream,
+    StreamConfig,
+    StreamKey,
+    Verdict,
+)
+
+from ..common.streams import limit_of
+from ..common.wording import account_words, plural
+from .commands import nats
+
+_BUCKET = re.compile(r"[a-zA-Z0-9_-]+")
+_TWO_MINUTES = 120 * 10**9
+_MOST_HISTORY = 64
+
+_OF_EVERY_BUCKET = {
+    "retention": '"limits"',
+    "discard": '"new"',
+    "max_msgs": "-1",
+    "max_consumers": "-1",
+    "allow_rollup_hdrs": "true",
+    "deny_delete": "true",
+    "allow_direct": "true",
+}
+"""Settings that `nats kv edit` always writes: it rebuilds the configuration (nats.go, prepareKeyValueConfig)."""
+
+_DEFAULTS = {"max_msgs_per_subject": "1", "max_bytes": "-1", "max_msg_size": "-1"}
+_KEPT = frozenset({*_DEFAULTS, "max_age", "description", "metadata", "placement", "republish", "compression"})
+"""Settings that it keeps from version 0.3.2 on. Up to 0.2.2 it resets them all, which deletes the history."""
+
+_ONLY_NEW_VERSIONS = "--no-mirror"
+"""Changes nothing in a bucket that is not a mirror. Versions that reset settings do not know it, and stop."""
+
+
+def _bucket_options(stream: str, config: StreamConfig | None, option: str) -> tuple[str, ...] | None:
+    """Return the options with which `nats kv edit` changes nothing else; ``None`` if there are none."""
+    bucket = stream.removeprefix("KV_")
+    # the kv command refuses names that the server accepts
+    if config is None or bucket == stream or not _BUCKET.fullmatch(bucket) or config.mirror or config.sources:
+        return None
+    settings = config.shown
+    age = limit_of(settings, "max_age")
+    written = _OF_EVERY_BUCKET | {
+        "subjects.0": f'"$KV.{bucket}.>"',
+        "duplicate_window": str(age if 0 < age < _TWO_MINUTES else _TWO_MINUTES),
+    }
+    own = {
+        path.partition(".")[0]
+        for path, value in settings.items()
+        if path not in {"name", "storage", "num_replicas"} and value != (written | _DEFAULTS).get(path)
+    }
+    if own - _KEPT or (
+        "max_msgs_per_subject" in own and not 0 < limit_of(settings, "max_msgs_per_subject") <= _MOST_HISTORY
+    ):
+        return None
+    # old versions also reset the replicas
+    return (_ONLY_NEW_VERSIONS,) if own or option != "--replicas" else ()
+
+
+def edit_stream(
+    stream: str, config: StreamConfig | None, option: str, value: int, *, bucket_option: str | None = None
+) -> Command:
+    """Change one number of a stream. For a bucket `stream edit` asks a question, so `kv edit` is used where it can."""
+    options = _bucket_options(stream, config, option)
+    if options is not None:
+        return nats(
+            "kv", "edit", name=stream.removeprefix("KV_"), options=(bucket_option or option, str(value), *options)
+        )
+    return nats("stream", "edit", name=stream, options=(option, str(value), "-f"))
+
+
+def config_of(cluster: Cluster, key: StreamKey) -> StreamConfig | None:
+    """Return the configuration of a stream, if any node has it."""
+    found = cluster.stream(key.account, key.name)
+    return found.config if found is not None else None
+
+
+def scale(account: str, stream: str, replicas: int, config: StreamConfig | None) -> Command:
+    """Return the command that sets the replicas of a stream: with fewer of them, the servers delete copies."""
+    command = edit_stream(stream, config, "--replicas", replicas)
+    return replace(command, discards=Discard(((account, stream),), replicas=replicas))
+
+
+def _is_safe_by_hand(stream: Stream, verdict: Verdict) -> bool:
+    """Tell whether new replicas are proven to fit, and need no care.
+
+    Those of an interest stream drop what arrives before they have its consumers. A mirror, or a stream with sources,
+    can stop following. A question of `stream edit` would read the next line that is pasted.
+    """
+    config = stream.config
+    is_plain = not config.mirror and not config.sources and config.shown.get("retention") != '"interest"'
+    asks = stream.name.startswith("KV_") and _bucket_options(stream.name, config, "--replicas") is None
+    return verdict.fits and is_plain and not asks
+
+
+def _needed(verdict: Verdict) -> str:
+    """Return the sentences on what is known to be lacking. Checks have their own words for nodes that are down."""
+    needs = (each for each in verdict.needs if each.shortage not in {Shortage.UNKNOWN, Shortage.NODES})
+    return "".join(f"{each.sentence}. " for each in needs)
+
+
+def _safely(by_hand: Remedy, code: str, what: str, stream: Stream, verdict: Verdict) -> Remedy:
+    """Return a remedy that adds replicas, with the doctor's command where its own commands are not safe."""
+    if _is_safe_by_hand(stream, verdict):
+        return by_hand
+    needed = _needed(verdict)
+    why = "keeps its messages and settings" if verdict.fits else "first checks that the replicas fit"
+    return replace(
+        by_hand,
+        title=f"Make room for the replicas first. {needed}{what} afterwards"
+        if needed
+        else f"{what} with the doctor, which {why}",
+        commands=(Command(("symphony-doctor", "fix", "--select", code)),),
+    )
+
+
+def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
+    """Give a stream the replicas that the preflight was asked about."""
+    replicas = verdict.change.replicas
+    what = f"Scale to {plural(replicas, 'replica')}"
+    by_hand = Remedy(
+        f"{what}, with credentials of account {account_words(cluster, stream.account)}",
+        (scale(stream.account, stream.name, replicas, stream.config),),
+        Risk.SAFE,
+        "stream.set-replicas",
+        (("account", stream.account), ("replicas", str(replicas)), ("stream", stream.name)),
+    )
+    return _safely(by_hand, "JS001", what, stream, verdict)
+
+
+def add_missing_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
+    """Scale a stream to the replicas that it has, and back: servers place replicas only if the number grows."""
+    wanted = stream.config.num_replicas
+    what = f"Scale to the replicas that exist, then back to {wanted}"
+    by_hand = Remedy(
+        f"{what}, with credentials of account {account_words(cluster, stream.account)}",
+        tuple(scale(stream.account, stream.name, each, stream.config) for each in (wanted - stream.unplaced, wanted)),
+        Risk.SAFE,
+        "stream.add-missing-replicas",
+        (("account", stream.account), ("stream", stream.name)),
+    )
+    account = cluster.account(stream.account)
+    tiers = {each.replicas for each in account.token.tiers} if account is not None else {0}
+    # on the way it counts against the tier of fewer replicas; without that tier, every write fails
+    if tiers and not tiers & {0, wanted - stream.unplaced}:
+        tier = f"Account {account_words(cluster, stream.account)} needs the tier R{wanted - stream.unplaced} in its JWT"
+        verdict = replace(verdict, needs=(*verdict.needs, Need(Shortage.TIER, stream.account, tier)))
+    return _safely(by_hand, "JS018", what, stream, verdict)
+
+
+def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
+    """Scale a stream down, which only a person decides. With tiers it then counts against another limit."""
+    replicas = verdict.change.replicas
+    what = f"Scale to {plural(replicas, 'replica')}"
+    if needed := _needed(verdict):
+        return Remedy(f"Raise the limits of the account first. {needed}{what} afterwards", ())
+    return Remedy(
+        f"{what}, with credentials of account {account_words(cluster, stream.account)}",
+        (scale(stream.account, stream.name, replicas, stream.config),),
+    )
+
+
+def resubmit(cluster: Cluster, stream: Stream) -> Remedy:
+    """Send the unchanged configuration again: the member that lacks its replica creates it."""
+    return Remedy(
+        f"Reapply the stream configuration, with credentials of account {account_words(cluster, stream.account)}",
+        (edit_stream(stream.name, stream.config, "--replicas", stream.config.num_replicas),),
+        Risk.SAFE,
+        "stream.resubmit",
+        (("account", stream.account), ("stream", stream.name)),
+    )

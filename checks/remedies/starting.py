@@ -1,0 +1,263 @@
+"""Starting nodes that are down: the fatal line that a log ends with decides the remedy."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    Command,
+    FatalLine,
+    FatalReason,
+    Missing,
+    Node,
+    Operation,
+    Remedy,
+    Risk,
+    Seen,
+    cannot_start,
+    on_each,
+    path_argument,
+    pod_of,
+)
+
+from ..common.wording import listing, verb
+from .commands import CHECK_CONFIGURATION, COMPOSE, START, SYSTEMD, open_file, read_log, restart
+from .procedures import copy_meta_state
+
+_NAMED_FILE = re.compile(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) (/.{1,4095}?): ")
+NAMED_PORT = re.compile(r":(\d{1,5})[:,\" ]")
+_CONFIGURATION = "nats.config"
+
+
+def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
+    """Start Symphony on nodes that are down, and restart it where its process hangs.
+
+    A node whose configuration keeps its server from starting is left out: that is repaired first. Where the log ends
+    with a fatal line, its reason is removed before the start. A server that still loads its streams is left alone.
+    """
+    every = [node for node in map(cluster.node, nodes) if node is not None]
+    loading = [node.name for node in every if node.loading]
+    able = [node for node in every if node.name not in loading and not cannot_start(node)]
+    failed = {node.name: fatal for node in able if (fatal := fatal_line(node)) is not None}
+    damaged = [node for node in able if node.name in failed and failed[node.name].reason is FatalReason.SNAPSHOT]
+    whole = [node for node in cluster.nodes if node.is_up and isinstance(node.system_account, Seen)]
+    copied: tuple[Remedy, ...] = ()
+    if whole and len(whole) < cluster.majority and len(damaged) > 1:
+        # without a quorum no server gives them the state
+        copied = (copy_meta_state(whole[0], damaged),)
+        able = [node for node in able if node not in damaged]
+    failures = (
+        *copied,
+        *(start_after_repair(node, failed[node.name]) for node in able if node.name in failed),
+    )
+    able = [node for node in able if node.name not in failed]
+    hung = [node.name for node in able if isinstance(node.running, Seen) and node.running.value.hangs]
+    stopped = [node.name for node in able if node.name not in hung]
+    return (
+        *failures,
+        *((wait_until_loaded(loading),) if loading else ()),
+        *((restart(hung, "it accepts connections but does not respond"),) if hung else ()),
+        *((start(stopped),) if stopped else ()),
+    )
+
+
+def list_loading(streams: Iterable[str]) -> str:
+    """Return the names of streams that a server is loading, given by account and name."""
+    return listing([each.partition(" > ")[2] for each in streams], most=3)
+
+
+def wait_until_loaded(nodes: Iterable[str]) -> Remedy:
+    """Wait for servers that load their streams: one that is restarted begins again, and then reads all messages."""
+    every = tuple(nodes)
+    return Remedy(
+        f"Wait until {listing(every, len(every))} {verb(len(every), 'has', 'have')} loaded all streams. Do not restart "
+        f"{verb(len(every), 'it', 'them')}",
+        (*read_log(every, 20), Command(("symphony-doctor", "run", "--wait", "1h"))),
+    )
+
+
+def lacks_store_key(node: Node) -> bool:
+    """Return whether the store of a node is encrypted and its nats.config has no key for it."""
+    config = node.nats_config
+    if isinstance(config, Missing) or config.value.lacking("jetstream.key", "jetstream.tpm") is not None:
+        return False
+    has_key = any(each.path[:2] in {("jetstream", "key"), ("jetstream", "tpm")} for each in config.value.settings)
+    directories = node.stream_directories.value if isinstance(node.stream_directories, Seen) else ()
+    return not has_key and any(each.encrypted for each in directories)
+
+
+def start(nodes: Iterable[str]) -> Remedy:
+    """Start Symphony where it is down, and look at why it stopped."""
+    every = tuple(nodes)
+    return Remedy(
+        f"Start Symphony on {listing(every, len(every))} and check {verb(len(every), 'its log', 'their logs')}",
+        on_each(
+            every,
+            replace(START, comment=SYSTEMD),
+            Command(("sudo", "journalctl", "-u", "symphony", "-n", "200", "--no-pager"), comment=SYSTEMD),
+            Command(("docker", "compose", "up", "-d", "symphony"), comment=COMPOSE, operation=Operation.START),
+            Command(("docker", "compose", "logs", "--tail", "200", "symphony"), comment=COMPOSE),
+        ),
+    )
+
+
+def fatal_line(node: Node) -> FatalLine | None:
+    """Return the fatal line that the log of a node ends with, unless the node shows that it is about the past."""
+    if not isinstance(node.log, Seen):
+        return None
+    hangs = isinstance(node.running, Seen) and node.running.value.hangs
+    found = [log.fatal for log in node.log.value if log.fatal is not None]
+    last = max(found, key=lambda each: each.at or 0.0, default=None)
+    if last is None or (hangs and last.is_starting):
+        return None
+    # what hangs is then another process; where nothing listens, the port is free again
+    if last.reason is FatalReason.ADDRESS_IN_USE and not hangs and _probed_port(node, last):
+        return None
+    return last
+
+
+def _probed_port(node: Node, fatal: FatalLine) -> bool:
+    """Return whether a fatal line names the client port or the route port, which the doctor has tried."""
+    config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
+    listens = (config.client, config.cluster.listen if config.cluster else None) if config is not None else ()
+    port = NAMED_PORT.search(fatal.text)
+    is_tried = isinstance(node.running, Seen) and isinstance(node.greeting, Missing) and not node.greeting.is_absence
+    return is_tried and port is not None and any(each is not None and str(each.port) == port[1] for each in listens)
+
+
+def start_after_repair(node: Node, fatal: FatalLine) -> Remedy:
+    """Remove what keeps a server from starting, and start it only then."""
+    step, commands = preparation(node, fatal)
+    return Remedy(
+        f"{step}. Then start Symphony on {node.name}",
+        (
+            *(Command(each.arguments, node.name, pipe=each.pipe, comment=each.comment) for each in commands),
+            Command(START.arguments, node.name, comment=SYSTEMD, operation=Operation.START),
+            Command(
+                ("docker", "compose", "up", "-d", "symphony"), node.name, comment=COMPOSE, operation=Operation.START
+            ),
+        ),
+        Risk.DISRUPTIVE,
+    )
+
+
+_Step = tuple[str, tuple[Command, ...]]
+"""Steps before the start: a description, and the commands."""
+
+
+def preparation(node: Node, fatal: FatalLine) -> _Step:
+    """Return what to do before a server starts that ended with this line, or that cannot use its store."""
+    name = node.name
+    match fatal.reason:
+        case FatalReason.PERMISSION:
+            return _allow(node, fatal)
+        case FatalReason.ADDRESS_IN_USE:
+            port = NAMED_PORT.search(fatal.text)
+            used = f"port {port[1]}" if port else "the port"
+            return (
+                f"Stop the process that uses {used} on {name}, or set another port in {_CONFIGURATION}",
+                (Command(("sudo", "ss", "-ltnp", *(("sport", "=", f":{port[1]}") if port else ()))),),
+            )
+        case FatalReason.FOREIGN_ADDRESS:
+            return (
+                f"Set a listen address in {_CONFIGURATION} on {name} that belongs to this host",
+                (Command(("ip", "-brief", "address")), open_file(_CONFIGURATION)),
+            )
+        case FatalReason.OPEN_FILES:
+            return (
+                f"Raise the limit of open files on {name}: set LimitNOFILE=65536 in section [Service]",
+                (Command(("sudo", "systemctl", "edit", "symphony")),),
+            )
+        case FatalReason.MEMORY:
+            return (
+                f"Give {name} more memory, or lower jetstream.max_mem in {_CONFIGURATION}",
+                (Command(("free", "-m")), open_file(_CONFIGURATION)),
+            )
+        case FatalReason.CONFIGURATION:
+            return (
+                f"Correct the reported error in {_CONFIGURATION} on {name}",
+                (open_file(_CONFIGURATION), CHECK_CONFIGURATION),
+            )
+        case _:
+            return _store_preparation(node, fatal)
+
+
+def _store_preparation(node: Node, fatal: FatalLine) -> _Step:
+    name, store = node.name, _store(node)
+    match fatal.reason:
+        case FatalReason.READ_ONLY | FatalReason.DEVICE:
+            state = "is read-only" if fatal.reason is FatalReason.READ_ONLY else "has errors"
+            return (
+                f"Find out why the file system of {store} on {name} {state}, and make it writable",
+                (Command(("findmnt", "--target", path_argument(store))), Command(("sudo", "dmesg", "--level=err"))),
+            )
+        case FatalReason.STALE_MOUNT:
+            return (
+                f"Stop Symphony on {name}, and unmount and mount the NFS file system of {store} again",
+                (Command(("findmnt", "--target", path_argument(store))),),
+            )
+        case FatalReason.DISK:
+            return (
+                f"Free disk space for {store} on {name}, without deleting anything in it",
+                (Command(("df", "-h", path_argument(store))), Command(("df", "-i", path_argument(store)))),
+            )
+        case FatalReason.SNAPSHOT if isinstance(node.system_account, Seen):
+            meta = f"{store}/{node.system_account.value}/_js_/_meta_"
+            aside = f"/var/tmp/meta-group-of-{name}"  # noqa: S108 - a place to look at it
+            aside = f"{store}.damaged-meta-group" if pod_of(node) is not None else aside
+            return (
+                f"Wait until the other nodes have a quorum. Then move the damaged meta group state on {name} aside",
+                (Command(("sudo", "mv", path_argument(meta), aside)),),
+            )
+        case FatalReason.ENCRYPTION:
+            return (
+                f"Set jetstream.key in {_CONFIGURATION} on {name} to the key that encrypted its store",
+                (Command(("grep", "-nE", "key|cipher", _CONFIGURATION)), open_file(_CONFIGURATION)),
+            )
+        case _:
+            return f"Check the log of {name} and correct the reported error", read_log((name,), 200)
+
+
+def _allow(node: Node, fatal: FatalLine) -> _Step:
+    """Let the user that runs Symphony use a port, a file or the store."""
+    if "istening on" in fatal.text:
+        return (
+            f"Set a port above 1023 in {_CONFIGURATION} on {node.name}, or permit the service to use the port",
+            (open_file(_CONFIGURATION),),
+        )
+    named, store = _NAMED_FILE.search(fatal.text), _store(node)
+    path = named[1] if named and not named[1].startswith(store.removesuffix("/jetstream")) else store
+    # the server makes the directory jetstream in store_dir, and both must belong to it
+    above = (path.removesuffix("/jetstream"),) if path == store and path.endswith("/jetstream") else ()
+    model = path_argument(_own_file(node))
+    # the server reports a file system that is read-only in the same words
+    is_unclear = "not writable" in fatal.text
+    return (
+        f"Make the user that runs Symphony the owner of {path} on {node.name}"
+        + (". If findmnt shows `ro`, make the file system writable instead" if is_unclear else ""),
+        (
+            *((Command(("findmnt", "--target", path_argument(path))),) if is_unclear else ()),
+            Command(("ls", "-ld", model, *map(path_argument, (*above, path)))),
+            *(Command(("sudo", "chown", f"--reference={model}", path_argument(each))) for each in above),
+            Command(("sudo", "chown", "-R", f"--reference={model}", path_argument(path))),
+        ),
+    )
+
+
+def _store(node: Node) -> str:
+    if isinstance(node.store, Seen):
+        return node.store.value.path
+    config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
+    store = config.jetstream.store_dir if config is not None and config.jetstream is not None else None
+    return store.value if store is not None else "storage"
+
+
+def _own_file(node: Node) -> str:
+    """Return a file that belongs to the user that runs the server: its log, else the directory of its resolver."""
+    config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
+    if config is not None and config.log_file is not None:
+        return config.log_file.value
+    return node.account_files.where if isinstance(node.account_files, Seen) else _CONFIGURATION

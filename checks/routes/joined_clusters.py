@@ -1,0 +1,132 @@
+"""Routes into another cluster."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    Command,
+    ConfiguredRoute,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Risk,
+    Seen,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.wording import listing, verb
+from ..remedies.commands import PREPARED_START, STOP, WAIT, open_file
+from ..remedies.procedures import step
+
+
+@check(
+    "RT009",
+    name="foreign-cluster",
+    severity=Severity.CRITICAL,
+    needs=(Kind.ROUTES, Kind.CONFIGURED_ROUTES),
+)
+def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A route leads to a server of another cluster: the two clusters are joined.
+
+    What it means: servers exchange the addresses of all servers that they know. One copied route therefore connects all
+    servers of both clusters. Clients may then connect to the wrong cluster, where their credentials are refused.
+
+    How it is seen: ROUTEZ lists a server that does not respond to requests of the system account. Its client port
+    refuses the system credentials that the servers of this cluster accept.
+
+    What else it could be: a new node of this cluster with a separate identity. In this case keep its route, add its
+    directory with --node, and follow the repair of ID004.
+
+    By hand: remove the route from cluster.routes. Then stop all nodes and start them again. Restarts of one node at a
+    time do not help, because the running nodes send it the addresses of the other cluster. Data of streams with memory
+    storage is lost when all nodes stop. If the other cluster can be stopped instead, do that. Give the two clusters
+    different names.
+
+    Verify: `nats server list` and ROUTEZ show the servers of this cluster only.
+    """
+    _, gaps = known(cluster, lambda node: node.routes)
+    yield from gaps
+    _, gaps = known(cluster, lambda node: node.configured_routes)
+    yield from gaps
+    foreign = cluster.foreign_servers
+    if not foreign:
+        return
+    names = [server.name for server in foreign]
+    configured = [
+        (node.name, route)
+        for node in cluster.nodes
+        if isinstance(node.configured_routes, Seen)
+        for route in node.configured_routes.value
+        if route.is_foreign
+    ]
+    addresses = sorted({route.address for _, route in configured})
+    nodes = tuple(dict.fromkeys(name for name, _ in configured))
+    joined = tuple(sorted({name for server in foreign for name in server.routed_by}))
+    yield Finding(
+        title=(
+            f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to another cluster: {listing(addresses)}"
+            if configured
+            else f"Another cluster has a route to this one: {listing(names)}"
+        ),
+        detail=(
+            f"{listing(names)} {verb(len(names), 'belongs', 'belong')} to another cluster and "
+            f"{verb(len(names), 'does', 'do')} not share the identity of this one."
+        ),
+        subject=Subject("cluster", "foreign servers"),
+        nodes=nodes or joined,
+        evidence=(
+            *(EvidenceEntry(name, route.where, "the address of a node", route.address) for name, route in configured),
+            *(
+                EvidenceEntry(
+                    ", ".join(server.routed_by), "ROUTEZ", "servers of this cluster", f"{server.name}: {server.why}"
+                )
+                for server in foreign
+            ),
+        ),
+        remedies=(_separate(cluster, configured, names),),
+    )
+
+
+def _separate(cluster: Cluster, configured: list[tuple[str, ConfiguredRoute]], names: list[str]) -> Remedy:
+    """Remove the routes, and restart all nodes together: one that stays up tells the others of the foreign servers."""
+    everyone = [node.name for node in cluster.nodes]
+    addresses: dict[str, list[str]] = {}
+    for name, route in configured:
+        addresses.setdefault(name, []).append(route.address)
+    commands: list[Command] = []
+    for name, found in addresses.items():
+        commands += step(
+            f"1. In nats.config, remove {listing(found)} from cluster.routes", *_edits(cluster, name, found), node=name
+        )
+    commands += step(
+        "2. Stop all nodes, so that none of them remembers the other cluster",
+        *(replace(STOP, node=each) for each in everyone),
+    )
+    commands += step("3. Start all nodes", *(replace(PREPARED_START, node=each) for each in everyone))
+    commands += step("4. Wait until the cluster is healthy", WAIT)
+    every = listing(sorted({route.address for _, route in configured}))
+    return Remedy(
+        (
+            f"Remove {every} from cluster.routes on {listing(addresses)}. Then restart all nodes together"
+            if configured
+            else f"Remove the routes to this cluster on {listing(names)}. Then restart all nodes together"
+        ),
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _edits(cluster: Cluster, name: str, addresses: list[str]) -> Iterator[Command]:
+    node = cluster.node(name)
+    config = node.nats_config if node is not None else None
+    path = config.value.path if isinstance(config, Seen) else "nats.config"
+    for address in addresses:
+        yield open_file(path, change=SettingChange("cluster.routes", "remove", address))

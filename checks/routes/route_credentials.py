@@ -1,0 +1,171 @@
+"""User and password of routes: what a server asks for, and what the others show it."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogKind,
+    Missing,
+    Remedy,
+    Same,
+    Seen,
+    Setting,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+    groups,
+    known,
+)
+
+from ..common.ongoing_complaints import current_logs, ongoing_complaints
+from ..common.route_targets import are_connected
+from ..common.wording import comparable_secrets, listing, model_of, verb
+from ..remedies.commands import edit, with_action
+
+_SECRETS = frozenset({"user", "username", "password", "pass", "token"})
+
+
+@check(
+    "RT008",
+    name="route-authorization",
+    severity=Severity.ERROR,
+    needs=(Kind.NATS_CONFIG,),
+    explained_by=(Because("ID004", Same.NODES), Because("CF001", Same.NODES)),
+    compares=True,
+)
+def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The user or password for routes differs between nodes, so they refuse each other.
+
+    What it means: a server requires the user and password in cluster.authorization from its peers. A node with
+    different values gets no routes and is isolated.
+
+    How it is seen: cluster.authorization and the credentials in cluster.routes are compared between the nodes. The log
+    contains 'Authorization Violation', or a node uses the same credentials for two nodes that require different ones.
+    While the servers are connected, there is no finding.
+
+    What else it could be: the password is being changed, and not all nodes have the new one yet.
+
+    By hand: set the same user and password on all nodes, in cluster.authorization and in each URL of cluster.routes.
+    Then restart the nodes that were changed.
+
+    Verify: the log shows no 'Authorization Violation', and ROUTEZ of the node lists all others.
+    """
+    configs, gaps = known(cluster, lambda node: node.configured("cluster.authorization", "cluster.routes"))
+    yield from gaps
+    settings, gaps = comparable_secrets(
+        {name: tuple(filter(_concerns, seen.value.settings)) for name, seen in configs.items()},
+        {name: seen.value.fingerprints for name, seen in configs.items()},
+    )
+    yield from gaps
+    asked = {name: Seen(_asked(found), configs[name].where) for name, found in settings.items()}
+    shown = {name: Seen(_shown(found), configs[name].where) for name, found in settings.items()}
+    for values, key in ((asked, "cluster.authorization"), (shown, "the credentials in cluster.routes")):
+        grouped = groups(values, lambda value: value)
+        if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
+            continue
+        model = model_of(grouped)
+        odd = tuple(sorted(name for group in grouped[1 if model else 0 :] for name in group))
+        if not any(each.value for each in asked.values()) or _are_linked(cluster, grouped):
+            return
+        refused = _refused(cluster)
+        if not refused and not _contradicts(cluster, asked, shown):
+            # each node may ask for a password of its own, and the others may show it
+            yield from (Gap(node.name, node.log) for node in cluster.nodes if isinstance(node.log, Missing))
+            return
+        yield Finding(
+            title=f"{listing(odd)} {verb(len(odd), 'uses', 'use')} a different user or password for routes",
+            detail=f"The nodes refuse each other's routes because {key} {'differs' if values is asked else 'differ'}.",
+            subject=Subject("cluster", "cluster.authorization"),
+            nodes=odd,
+            evidence=(
+                *(
+                    EvidenceEntry(
+                        name,
+                        _place(settings[name], configs[name].where),
+                        f"{key} as on {model}" if model else f"the same {key} on all nodes",
+                        "a different user or password" if values[name].value else "no user and password",
+                    )
+                    for name in odd
+                ),
+                *refused,
+            ),
+            remedies=(_share_credentials(odd, model),),
+        )
+        return
+
+
+def _share_credentials(nodes: tuple[str, ...], model: str | None) -> Remedy:
+    """Give nodes the user and password for routes that another node has."""
+    key = "cluster.authorization"
+    by_hand = edit(
+        "nats.config",
+        nodes,
+        f"set {key} and the credentials in cluster.routes "
+        + (f"to those of {model}" if model else "to one user and password for all nodes"),
+        # the title alone names both places to change
+        setting=SettingChange(key),
+    )
+    if model is None:
+        return by_hand
+    return with_action(by_hand, "config.set", "nats.config", nodes, key=key, operation="copy", value=model)
+
+
+def _concerns(setting: Setting) -> bool:
+    return setting.path[:2] in {("cluster", "authorization"), ("cluster", "routes")}
+
+
+def _asked(settings: tuple[Setting, ...]) -> frozenset[str]:
+    """Return the fingerprints of what a server asks its peers for; none where it asks for nothing."""
+    return frozenset(
+        f"{each.key} {each.shown}"
+        for each in settings
+        if each.path[1] == "authorization" and _SECRETS.intersection(each.path[2:])
+    )
+
+
+def _shown(settings: tuple[Setting, ...]) -> frozenset[str]:
+    """Return the fingerprints of the credentials in the routes of a node."""
+    urls = (each.shown.partition("://")[2] for each in settings if each.path[1] == "routes")
+    return frozenset(url.rpartition("@")[0] for url in urls if "@" in url)
+
+
+def _place(settings: tuple[Setting, ...], file: str) -> str:
+    return next((each.where for each in settings if each.path[1] == "authorization"), file)
+
+
+def _are_linked(cluster: Cluster, grouped: list[tuple[str, ...]]) -> bool:
+    """Return whether the servers say that nodes of different groups are connected all the same."""
+    nodes = [[node for name in group if (node := cluster.node(name)) is not None] for group in grouped]
+    return all(
+        are_connected(one, other)
+        for at, group in enumerate(nodes)
+        for one in group
+        for rest in nodes[at + 1 :]
+        for other in rest
+    )
+
+
+def _refused(cluster: Cluster) -> tuple[EvidenceEntry, ...]:
+    """Return the complaints in the logs that still go on."""
+    logs, _ = current_logs(cluster)
+    every = ongoing_complaints(cluster, logs, LogKind.ROUTE, lasts_seconds=10, silent_seconds=300)
+    return tuple(each.entry("accepted routes") for each in every if each.event.about == "authorization")
+
+
+def _contradicts(
+    cluster: Cluster, asked: dict[str, Seen[frozenset[str]]], shown: dict[str, Seen[frozenset[str]]]
+) -> bool:
+    """Return whether a node shows the same credentials to two others that ask for different ones."""
+    return any(
+        len(shown[node.name].value) == 1
+        and len({asked[other].value for other in asked if other != node.name and asked[other].value}) > 1
+        for node in cluster.nodes
+        if node.name in shown
+    )

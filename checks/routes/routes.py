@@ -1,0 +1,401 @@
+"""Routes: every server reaches every other one, under one cluster name and names of their own."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    ConfiguredRoute,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Reason,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    State,
+    Subject,
+    check,
+    known,
+    on_each,
+)
+
+from ..common.route_targets import (
+    address_of,
+    are_connected,
+    former_address,
+    host_of,
+    is_address,
+    is_dialled,
+    is_loopback,
+    is_misspelt,
+    is_open,
+    wrong_routes,
+)
+from ..common.wording import DOWN, listing, verb
+from ..remedies.commands import configure, edit, reach_address, restart
+from ..remedies.starting import bring_up
+
+_UNDECIDED = frozenset({State.INTERRUPTED, State.CONTRADICTORY})
+
+
+@check(
+    "RT001",
+    name="cluster-name-mismatch",
+    severity=Severity.ERROR,
+    needs=(Kind.CLUSTER_NAME,),
+    explained_by=(Because("CF006", Same.NODES),),
+    compares=True,
+)
+def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """cluster.name differs between nodes, or is missing on one: their routes are refused.
+
+    What it means: servers accept routes only from servers of the same cluster name (specification,
+    Troubleshooting: Cluster not forming).
+
+    How it is seen: the name in VARZ or in the greeting of the running server, else in nats.config.
+
+    What else it could be: a directory of another cluster was given to --node.
+
+    By hand: set cluster.name as on the other nodes and restart that node. A name must not contain spaces. If all files
+    already have the same name, restart the nodes that still use another one.
+
+    Verify: the log contains 'Cluster ready', and ROUTEZ of the node lists all others.
+    """
+    values, gaps = known(cluster, lambda node: node.cluster_name)
+    yield from gaps
+    names = {node: seen.value for node, seen in values.items()}
+    without = [
+        node for node in cluster.nodes if isinstance(node.cluster_name, Missing) and node.cluster_name.is_absence
+    ]
+    if not names or (len(set(names.values())) == 1 and not without):
+        return
+    counted = Counter(names.values()).most_common()
+    tied = len(counted) > 1 and counted[0][1] == counted[1][1]
+    written = _written(cluster)
+    usual = written or (None if tied else counted[0][0])
+    odd = sorted([*(node for node, name in names.items() if name != usual), *(node.name for node in without)])
+    expected = usual or "the same on all nodes"
+    yield Finding(
+        title=f"{listing(odd)} {verb(len(odd), 'has', 'have')} "
+        + ("no cluster name" if len(odd) == len(without) else "a different cluster name"),
+        detail="Servers accept routes only from servers with the same cluster name.",
+        subject=Subject("cluster", "cluster.name"),
+        nodes=tuple(odd),
+        evidence=(
+            *(EvidenceEntry(node, values[node].where, expected, name) for node, name in sorted(names.items())),
+            *(
+                EvidenceEntry(node.name, node.cluster_name.where, expected, "no cluster name")
+                for node in without
+                if isinstance(node.cluster_name, Missing)
+            ),
+        ),
+        remedies=(
+            _name_cluster(odd, usual)
+            if written is None
+            else restart(odd, f"nats.config already contains {written}, but the server still uses the old name"),
+        ),
+    )
+
+
+def _written(cluster: Cluster) -> str | None:
+    """Return the name that stands in the nats.config of every node; ``None`` where there is no such name."""
+    blocks = [node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None for node in cluster.nodes]
+    names = {block.name.value if block is not None and block.name is not None else None for block in blocks}
+    return names.pop() if len(names) == 1 else None
+
+
+def _name_cluster(nodes: list[str], name: str | None) -> Remedy:
+    if name is None:
+        return edit("nats.config", nodes, "set cluster.name to one name for all nodes")
+    return configure(
+        "nats.config", nodes, f"set cluster.name to {name}", key="cluster.name", operation="set", value=name
+    )
+
+
+@check(
+    "RT002",
+    name="route-missing",
+    severity=Severity.WARNING,
+    needs=(Kind.CONFIGURED_ROUTES,),
+    explained_by=(
+        Because("CF006", Same.NODES),
+        Because("RT001", Same.NODES),
+        Because("RT003", Same.NODES),
+        Because("RT005", Same.NODES),
+    ),
+)
+def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node has no configured route to another node of the cluster.
+
+    What it means: the two nodes connect only if a third node knows both. If that node is down during a restart, they do
+    not find each other. If there is no chain of routes between two nodes, the cluster is split, which is an error. It
+    is also an error if the two nodes know each other but do not connect. A third node sends them an IP address, and
+    their certificates may contain only host names.
+
+    How it is seen: cluster.routes in nats.config, or the URLs in VARZ; the doctor matches each address to a node by the
+    server name at that address, by the port, or by the host.
+
+    What else it could be: the route exists, but the doctor cannot match its address to the node.
+
+    By hand: add the route and restart the node while the others are up. Do not use a reload: it also adds the route,
+    but the server then stops fetching missing account JWTs until it restarts.
+
+    Verify: `symphony-doctor run` shows no RT002.
+    """
+    values, gaps = known(cluster, lambda node: node.configured_routes)
+    yield from gaps
+    apart = _apart(cluster) if not gaps else False
+    for node in cluster.nodes:
+        if node.name not in values:
+            continue
+        for other in wrong_routes(cluster, node)[1]:
+            address = address_of(cluster, other)
+            listed = ", ".join(route.address for route in values[node.name].value) or "no routes"
+            never_met = _never_met(cluster, node, other)
+            yield Finding(
+                title=f"{node.name} has no route to {other}",
+                detail=(
+                    "The configured routes do not connect all nodes, so the cluster is split."
+                    if apart
+                    else "The two nodes have no route to each other and are not connected. A third node sends them "
+                    "only IP addresses, which their certificates may not contain."
+                    if never_met
+                    else f"{node.name} finds {other} only while a third node is up."
+                ),
+                subject=Subject("route", f"{node.name} -> {other}"),
+                nodes=(node.name,),
+                evidence=(EvidenceEntry(node.name, values[node.name].where, f"a route to {address or other}", listed),),
+                remedies=(_add_route(node.name, other, address),),
+                severity=Severity.ERROR if apart or never_met else None,
+            )
+
+
+def _never_met(cluster: Cluster, node: Node, name: str) -> bool:
+    """Tell whether two servers that are up are not connected, while neither is configured with a route to the other."""
+    other = cluster.node(name)
+    return (
+        other is not None
+        and node.is_up
+        and other.is_up
+        and isinstance(node.routes, Seen)
+        and isinstance(other.routes, Seen)
+        and not are_connected(node, other)
+        and node.name in wrong_routes(cluster, other)[1]
+    )
+
+
+def _add_route(node: str, other: str, address: str | None) -> Remedy:
+    if address is None:
+        return edit("nats.config", (node,), f"add a route to {other} in cluster.routes")
+    route = f"nats-route://{address}"
+    return configure(
+        "nats.config",
+        (node,),
+        f"add {route} to cluster.routes",
+        key="cluster.routes",
+        operation="add",
+        value=route,
+    )
+
+
+def _apart(cluster: Cluster) -> bool:
+    reached: set[str] = set()
+    pending = [cluster.nodes[0].name] if cluster.nodes else []
+    neighbours: dict[str, set[str]] = {node.name: set() for node in cluster.nodes}
+    for node in cluster.nodes:
+        if isinstance(node.configured_routes, Seen):
+            for route in node.configured_routes.value:
+                for target in neighbours.keys() & set(route.targets):
+                    neighbours[node.name].add(target)
+                    neighbours[target].add(node.name)
+    while pending:
+        at = pending.pop()
+        if at not in reached:
+            reached.add(at)
+            pending.extend(neighbours[at])
+    return len(reached) < cluster.size
+
+
+@check(
+    "RT003",
+    name="route-unreachable",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.CONFIGURED_ROUTES,),
+    explained_by=(*DOWN, *(Because(code, Same.NODES) for code in ("RT007", "RT004", "DL001"))),
+)
+def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The address of a route is unreachable or is not a route port.
+
+    What it means: the servers with this route cannot connect to that node (specification, Troubleshooting: Cluster not
+    forming; Node won't rejoin).
+
+    How it is seen: the doctor connects to every configured route and reads the greeting. It does not report a route
+    that is open between the servers, unless the server at the other end is down. Servers notice an unreachable host
+    late. If a name does not resolve, but the node responds at the address in other routes, the finding is a warning.
+    So is a node that listens for routes only on a loopback address, but has connected to the others itself.
+
+    What else it could be: a firewall between the doctor and the node, but not between the nodes; use system-account
+    credentials, so that the doctor can compare ROUTEZ. Or a host name that exists only in the hosts file of that node.
+
+    By hand: if the node is down, start it. Otherwise correct the host or port in cluster.routes, and open the port in
+    firewalls and security groups.
+
+    Verify: `nc -vz HOST PORT` from each other node, and `symphony-doctor run`.
+    """
+    values, gaps = known(cluster, lambda node: node.configured_routes)
+    yield from gaps
+    local = {node.name: found for node in cluster.nodes if (found := _listens_locally(cluster, node)) is not None}
+    yield from local.values()
+    failing: dict[str, list[tuple[str, ConfiguredRoute, Missing]]] = {}
+    for node in cluster.nodes:
+        unaimed, lacking = wrong_routes(cluster, node)
+        former = former_address(cluster, node)
+        for route in values[node.name].value if node.name in values else ():
+            probe = route.probe
+            if isinstance(probe, Seen) or (former is not None and route == former[0]):
+                continue  # RT005 judges the former address of a node
+            if local.keys() & set(route.targets):
+                continue
+            if probe.state is State.NOT_ASKED:
+                yield Gap(node.name, probe)
+            elif not route.targets and not (route in unaimed and lacking):
+                continue  # a route to no node, while every node has its route: RT005 judges it
+            # a server closes the route to itself: whether it can be reached is of no account
+            elif node.name not in route.targets and (
+                not is_open(cluster, node.name, route) or is_misspelt(cluster, node.name, route)
+            ):
+                if probe.state in _UNDECIDED or _is_overloaded(cluster, route, probe):
+                    yield Gap(node.name, probe)
+                else:
+                    failing.setdefault(route.address, []).append((node.name, route, probe))
+    for address, routes in sorted(failing.items()):
+        targets = routes[0][1].targets
+        listing_nodes = tuple(name for name, _, _ in routes)
+        down = bool(targets) and all(_is_down(cluster, target) for target in targets)
+        whose = " or ".join(targets) or "an unknown node"
+        yield Finding(
+            title=(
+                f"{whose} is down: its route port at {address} is unreachable"
+                if down
+                else f"The route to {whose} at {address} is unreachable"
+            ),
+            detail=f"{routes[0][2].why}. {listing(listing_nodes)} {verb(len(routes), 'has', 'have')} this route.",
+            subject=Subject("route", address),
+            nodes=targets if targets and (down or len(routes) > 1) else listing_nodes,
+            evidence=tuple(
+                EvidenceEntry(name, route.where, "a reachable route port", probe.why) for name, route, probe in routes
+            ),
+            remedies=(
+                bring_up(cluster, targets) if down else _reach_or_correct(cluster, address, targets, listing_nodes)
+            ),
+            severity=Severity.WARNING if all(is_open(cluster, name, route) for name, route, _ in routes) else None,
+        )
+
+
+def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
+    """Report a node whose route port is open to its own machine alone, though others have routes to it."""
+    config, server = node.nats_config, node.server
+    block = config.value.cluster if isinstance(config, Seen) else None
+    listen = block.listen if block is not None else None
+    if isinstance(server, Seen):
+        host, port, where = server.value.cluster_host, server.value.cluster_port, server.where
+    elif listen is not None:
+        host, port, where = listen.host or "", listen.port, listen.where
+    else:
+        return None
+    # a name may stand for another address there: Debian gives a machine's own name the address 127.0.1.1
+    is_name = isinstance(server, Seen) and bool(host) and not is_address(host) and not is_loopback(host)
+    if not is_name and not is_loopback(host):
+        return None
+    # the server of a container can be seen through a file that is about other addresses
+    if listen is not None and not (listen.host == host if is_name else is_loopback(listen.host or "")):
+        return None
+    others = tuple(
+        dict.fromkeys(
+            other.name
+            for other in cluster.nodes
+            if other is not node and isinstance(other.configured_routes, Seen)
+            for route in other.configured_routes.value
+            if node.name in route.targets
+            and isinstance(route.probe, Missing)
+            # a host that answers, where nothing listens
+            and route.probe.reason is Reason.REFUSED
+            and not is_loopback(host_of(route.address))
+        )
+    )
+    if not others or (is_name and any(is_dialled(other, node) for other in cluster.nodes if other is not node)):
+        return None
+    connects = any(are_connected(node, other) for other in cluster.nodes if other is not node)
+    has_host = isinstance(config, Seen) and any(each.key == "cluster.host" for each in config.value.settings)
+    key, value = ("cluster.host", "0.0.0.0") if has_host else ("cluster.listen", f"0.0.0.0:{port}")  # noqa: S104 - an advice
+    return Finding(
+        title=f"{node.name} accepts routes only from its own machine: it listens on {host}",
+        detail=f"{listing(others)} cannot connect to it. "
+        + (
+            f"It is in the cluster only because it has connected to the others; when they restart, {node.name} can be "
+            "missing."
+            if connects
+            else "The cluster does not form if other nodes listen in the same way."
+        )
+        + (f" The /etc/hosts of {node.name} probably gives {host} a loopback address." if is_name else ""),
+        subject=Subject("node", node.name),
+        nodes=(node.name,),
+        evidence=(EvidenceEntry(node.name, where, "an address that the other nodes can reach", f"{host}:{port}"),),
+        remedies=(
+            configure("nats.config", (node.name,), f"set {key} to {value}", key=key, operation="set", value=value),
+        ),
+        severity=Severity.WARNING if connects else None,
+    )
+
+
+def _reach_or_correct(
+    cluster: Cluster, address: str, targets: tuple[str, ...], nodes: tuple[str, ...]
+) -> tuple[Remedy, ...]:
+    """Look whether the port can be reached; where the other nodes have an address that answers, that one is right."""
+    look = Remedy(f"Check from {nodes[0]} whether the port is reachable", on_each(nodes[:1], reach_address(address)))
+    aims = set(targets) or {
+        name for node in map(cluster.node, nodes) if node is not None for name in wrong_routes(cluster, node)[1]
+    }
+    right = next(
+        (
+            route.address
+            for node in cluster.nodes
+            if isinstance(node.configured_routes, Seen)
+            for route in node.configured_routes.value
+            if isinstance(route.probe, Seen)
+            and route.address != address
+            and len(aims) == 1
+            and set(route.targets) == aims
+        ),
+        None,
+    )
+    if right is None:
+        return (replace(look, title=f"{look.title}. A firewall may block it"),)
+    return (edit("nats.config", nodes, f"replace {address} with {right} in cluster.routes"), look)
+
+
+def _is_overloaded(cluster: Cluster, route: ConfiguredRoute, probe: Missing) -> bool:
+    """Return whether a route port is as silent as its server, which is up: whether the route is open is not known."""
+    targets = [node for node in map(cluster.node, route.targets) if node is not None]
+    return (
+        probe.reason is Reason.NO_RESPONSE
+        and bool(targets)
+        and all(
+            node.is_up and isinstance(node.routes, Missing) and node.routes.state is State.TIMED_OUT for node in targets
+        )
+    )
+
+
+def _is_down(cluster: Cluster, name: str) -> bool:
+    node = cluster.node(name)
+    return node is not None and node.is_down

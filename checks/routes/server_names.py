@@ -1,0 +1,160 @@
+"""The name of a server, which is its identity in JetStream."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Remedy,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+    on_each,
+)
+
+from ..common.former_names import former_name
+from ..common.wording import listing
+from ..remedies.commands import configure, edit, restart
+
+
+@check("RT004", name="server-name", severity=Severity.ERROR, needs=(Kind.SERVER_NAME,))
+def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node has no server_name, or two nodes have the same one.
+
+    What it means: the name is a server's identity in every Raft group. Two servers with the same name refuse each
+    other's routes and count as one peer. A server without a name is a new peer after every restart.
+
+    How it is seen: server_name in VARZ or the greeting, else in nats.config; a running server without one
+    reports its id instead.
+
+    What else it could be: --node names the same directory twice.
+
+    By hand: give the node the name that it had before: the meta group still has a peer with that name. With another
+    name, the node is a new peer and deletes its copy of every stream.
+
+    Verify: `nats server list` shows every name once.
+    """
+    values, gaps = known(cluster, lambda node: node.server_name)
+    yield from gaps
+    clustered = cluster.size > 1
+    by_name: dict[str, list[str]] = {}
+    for node in cluster.nodes:
+        seen = values.get(node.name)
+        if seen is not None and not _is_id(node, seen.value):
+            by_name.setdefault(seen.value, []).append(node.name)
+        elif clustered and (
+            seen is not None or (isinstance(node.server_name, Missing) and node.server_name.is_absence)
+        ):
+            yield Finding(
+                title=f"{node.name} has no server_name",
+                detail="Without a name the server is a new peer of the meta group after every restart.",
+                subject=Subject("node", node.name),
+                nodes=(node.name,),
+                evidence=(EvidenceEntry(node.name, node.server_name.where, "a unique server_name", "none"),),
+                remedies=(_name_server(cluster, node.name),),
+            )
+    for name, nodes in sorted(by_name.items()):
+        if len(nodes) > 1:
+            yield _duplicate(cluster, name, tuple(nodes), values)
+
+
+def _is_id(node: Node, name: str) -> bool:
+    return any(isinstance(told, Seen) and told.value.server_id == name for told in (node.server, node.greeting))
+
+
+def _duplicate(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]]) -> Finding:
+    return Finding(
+        title=f"{listing(nodes)} have the same server_name, {name}",
+        detail="They refuse each other's routes and count as one peer in every Raft group.",
+        subject=Subject("node", name),
+        nodes=nodes,
+        evidence=tuple(EvidenceEntry(node, values[node].where, "a unique name", name) for node in nodes),
+        remedies=(_apart(cluster, name, nodes),),
+    )
+
+
+def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
+    """Give one of several nodes its own name: the one that had another, else one without data, else the newest."""
+    for each in nodes:
+        if each != name and former_name(cluster, each) not in {None, name}:
+            return _name_server(cluster, each)
+    empty = [each for each in nodes if (node := cluster.node(each)) is not None and _holds_nothing(node)]
+    if empty:
+        return _name_server(cluster, empty[-1])
+    started = {
+        each: node.server.value.started_at
+        for each in nodes
+        if (node := cluster.node(each)) is not None and isinstance(node.server, Seen)
+    }
+    look = on_each(nodes, Command(("sudo", "journalctl", "-u", "symphony", "--no-pager"), pipe=("grep", "Name:")))
+    if len({*started.values()}) < len(nodes):
+        return Remedy(
+            f"Find out which of {listing(nodes)} had the name {name} first. Set up the other one as a new node", look
+        )
+    newest = max(started, key=lambda each: started[each])
+    return Remedy(
+        f"Check whether {newest}, which started last, is a copy of the other node. If so, stop it and set it up as a "
+        "new node, with a different server_name and an empty storage/",
+        look,
+    )
+
+
+def _name_server(cluster: Cluster, node: str) -> Remedy:
+    """Set the name under which the meta group knows the node, else a free one."""
+    former = former_name(cluster, node)
+    if former is None:
+        free = _such_as(cluster, node)
+        if not free:
+            return edit("nats.config", (node,), "set a server_name that no other node has")
+        return _configured(node, f"set a server_name that no other node has{free}", node)
+    named = (
+        restart((node,), f"nats.config has its former name {former}, but the server still runs under another")
+        if _is_pending(cluster.node(node), former)
+        else _configured(node, f"set server_name to {former}, its former name in the meta group", former)
+    )
+    # under this name the server keeps its copies
+    return replace(
+        named,
+        commands=tuple(
+            replace(each, is_prepared=True) if isinstance(each, Command) and each.operation is not None else each
+            for each in named.commands
+        ),
+    )
+
+
+def _is_pending(node: Node | None, name: str) -> bool:
+    """Tell whether nats.config has a name that the server does not run under yet."""
+    if node is None or not isinstance(node.nats_config, Seen) or not isinstance(node.server, Seen):
+        return False
+    written = node.nats_config.value.server_name
+    return written is not None and written.value == name != node.server.value.server_name
+
+
+def _configured(node: str, change: str, name: str) -> Remedy:
+    return configure("nats.config", (node,), change, key="server_name", operation="set", value=name)
+
+
+def _such_as(cluster: Cluster, node: str) -> str:
+    """Propose the name by which the node goes here, its directory's most often, if no server has it."""
+    taken = {each.server_name.value for each in cluster.nodes if isinstance(each.server_name, Seen)}
+    is_usable = node not in taken and node.isprintable() and not any(character in node for character in " /")
+    return f", such as {node}" if is_usable else ""
+
+
+def _holds_nothing(node: Node) -> bool:
+    directories = node.stream_directories
+    if isinstance(directories, Seen):
+        return not directories.value
+    return directories.is_absence or (
+        isinstance(node.streams, Seen) and not node.streams.value and node.streams.lacking is None
+    )

@@ -1,0 +1,106 @@
+"""Routes that were left behind: to a server that is no node of the cluster."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.route_targets import former_address, route_port, wrong_routes
+from ..common.wording import listing, verb
+from ..remedies.commands import configure, edit
+
+
+@check("RT005", name="route-stale", severity=Severity.WARNING, needs=(Kind.CONFIGURED_ROUTES,))
+def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node has a route to a server that is not a node of the cluster.
+
+    What it means: the server continues to connect to this address. A new cluster also waits for this peer
+    (specification, Removing a Node).
+
+    How it is seen: the address does not belong to a node in the given files or to a running server. Either most nodes
+    do not have this route, or all peers of the meta group respond. The node has routes to all other nodes as well. If
+    the route to one running node is missing, that node has moved, and this is its former address.
+
+    What else it could be: a new node that is not started yet, or a load balancer in front of the route ports.
+
+    By hand: remove the route from nats.config and restart the node.
+
+    Verify: `symphony-doctor run` shows no RT005.
+    """
+    _, gaps = known(cluster, lambda node: node.configured_routes)
+    yield from gaps
+    yield from _moved(cluster)
+    stale: dict[str, list[EvidenceEntry]] = {}
+    for node in cluster.nodes:
+        unaimed, lacking = wrong_routes(cluster, node)
+        if not lacking:
+            for route in unaimed:
+                said = route.probe.why if isinstance(route.probe, Missing) else f"{route.address} responds"
+                stale.setdefault(route.address, []).append(
+                    EvidenceEntry(node.name, route.where, "the address of a node", said)
+                )
+    for address, entries in sorted(stale.items()):
+        nodes = tuple(entry.source for entry in entries)
+        is_common = len(nodes) * 2 > cluster.size
+        remove = f"remove {address} from cluster.routes"
+        yield Finding(
+            title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to {address}, which is not a node",
+            detail=(
+                "All peers of the meta group are up, and none uses this address. Keep the route only if a new node "
+                "will start there, or if a load balancer forwards it to the nodes."
+                if is_common
+                else "Most nodes do not have this route, and no server of the cluster uses this address."
+            ),
+            subject=Subject("route", address),
+            nodes=nodes,
+            evidence=tuple(entries),
+            remedies=(
+                # what all nodes have may be meant: that is for people to decide
+                edit("nats.config", nodes, remove, setting=SettingChange("cluster.routes", "remove", address))
+                if is_common
+                else configure("nats.config", nodes, remove, key="cluster.routes", operation="remove", value=address),
+            ),
+            decision=f"Decide whether a node or a load balancer is still needed at {address}" if is_common else "",
+        )
+
+
+def _moved(cluster: Cluster) -> Iterator[Finding]:
+    """Report routes to the former address of a node, together for all nodes that have them."""
+    stale: dict[tuple[str, str], list[EvidenceEntry]] = {}
+    for node in cluster.nodes:
+        former = former_address(cluster, node)
+        if former is not None:
+            route, moved = former
+            stale.setdefault((route.address, moved), []).append(
+                EvidenceEntry(node.name, route.where, f"the address of {moved}", route.address)
+            )
+    for (address, moved), entries in sorted(stale.items()):
+        nodes = tuple(entry.source for entry in entries)
+        there = cluster.node(moved)
+        port = route_port(there) if there is not None else None
+        yield Finding(
+            title=f"The route of {listing(nodes)} to {moved} is out of date: {address}",
+            detail=f"{moved} now listens on port {port}. If {moved} restarts alone, the others cannot connect to it.",
+            subject=Subject("route", address),
+            nodes=nodes,
+            evidence=tuple(entries),
+            remedies=(
+                edit(
+                    "nats.config",
+                    nodes,
+                    f"in cluster.routes, replace {address} with the address of {moved} and port {port}",
+                ),
+            ),
+        )

@@ -1,0 +1,364 @@
+"""TLS of routes: on both sides, and with a certificate that the other side accepts."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Certificate,
+    Cluster,
+    Command,
+    ConfiguredRoute,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Port,
+    PortCertificate,
+    Remedy,
+    Risk,
+    RouteTrust,
+    Same,
+    Seen,
+    Severity,
+    Signer,
+    Subject,
+    check,
+    known,
+    on_each,
+    path_argument,
+)
+
+from ..common.route_targets import host_of, is_address
+from ..common.trust import renew, validity
+from ..common.wording import listing, verb
+from ..remedies.commands import RESTART, copy_key, edit
+
+_Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
+
+
+@check(
+    "RT007",
+    name="route-tls",
+    severity=Severity.ERROR,
+    needs=(Kind.ROUTE_TLS, Kind.CONFIGURED_ROUTES),
+    explained_by=(Because("SV003", Same.SUBJECT), Because("CF006", Same.NODES)),
+    compares=True,
+)
+def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Only some nodes use TLS for routes, or the other nodes do not accept a certificate.
+
+    What it means: the servers refuse each other. A server without TLS cannot connect to one with TLS. If a certificate
+    does not contain the host in a route, other nodes cannot connect to that node. It can still connect to them, so the
+    cluster may look healthy until the next restart.
+
+    How it is seen: the doctor reads the TLS settings of the cluster block from VARZ, the route port or nats.config. TLS
+    of the client port counts too, because Symphony uses the same certificate for routes. The doctor compares the
+    alternative names of each certificate with the host in the route, and its dates with the clock of this machine. For
+    a route with an IP address, the server also accepts the first host name of its other routes. In the nodes'
+    directories, the certificate of each node must be signed by a CA certificate in tls.ca_file of the others. On a
+    route, each server is also a TLS client, so its certificate needs the key usages serverAuth and clientAuth.
+
+    What else it could be: TLS is being enabled one node at a time.
+
+    By hand: use the same tls blocks on all nodes. Reissue the certificate with every host name and IP address in the
+    routes. Public CAs no longer issue certificates with clientAuth: use a private CA for the tls block of cluster.
+
+    Verify: `openssl s_client -connect HOST:PORT </dev/null | openssl x509 -noout -ext subjectAltName -dates`.
+    """
+    sides, gaps = known(cluster, lambda node: node.route_tls)
+    yield from gaps
+    routes, gaps = known(cluster, lambda node: node.configured_routes)
+    yield from gaps
+    yield from _one_sided(sides)
+    yield from _unseen(sides, routes)
+    yield from _wrong_host(routes)
+    yield from _out_of_time(routes, cluster.observed_at)
+    yield from _wrong_usage(cluster, sides)
+    yield from _untrusted(cluster, sides)
+
+
+def _one_sided(sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
+    counted = Counter(seen.value for seen in sides.values())
+    if len(counted) < 2:  # noqa: PLR2004 - with and without
+        return
+    odd = tuple(sorted(node for node, seen in sides.items() if counted[seen.value] <= counted[not seen.value]))
+    usual = counted[True] >= counted[False]
+    without = tuple(sorted(node for node, seen in sides.items() if not seen.value))
+    yield Finding(
+        title=f"{listing(without)} {verb(len(without), 'does', 'do')} not use TLS for routes, but the other nodes do"
+        if usual
+        else f"{listing(odd)} {verb(len(odd), 'uses', 'use')} TLS for routes, but the other nodes do not",
+        detail="Servers with TLS and servers without TLS refuse each other's routes.",
+        subject=Subject("cluster", "route TLS"),
+        nodes=odd,
+        evidence=tuple(
+            EvidenceEntry(node, seen.where, _words(tls=usual), _words(tls=seen.value))
+            for node, seen in sorted(sides.items())
+        ),
+        remedies=(
+            copy_key(
+                without,
+                "set the tls blocks as on the other nodes",
+                key="cluster.tls",
+                model=next((node for node, seen in sorted(sides.items()) if seen.value), None),
+            ),
+            Remedy(
+                "Alternatively, disable TLS for routes on all nodes. Their traffic is then not encrypted",
+                (),
+                Risk.DISRUPTIVE,
+            ),
+        ),
+    )
+
+
+def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
+    """Report nodes whose certificate the others do not accept, or that do not accept those of the others."""
+    trusts: dict[str, RouteTrust] = {}
+    for node in cluster.nodes:
+        trust = node.nats_config.value.route_trust if isinstance(node.nats_config, Seen) else None
+        if trust is not None and node.name in sides and sides[node.name].value:
+            trusts[node.name] = trust
+    yield from _expired_authorities(trusts, cluster.observed_at)
+    groups: list[list[str]] = []
+    for name, trust in trusts.items():
+        # both sides of a route verify each other
+        for group in groups:
+            if all(trust.accepts(trusts[each]) and trusts[each].accepts(trust) for each in group):
+                group.append(name)
+                break
+        else:
+            groups.append([name])
+    if len(groups) < 2:  # noqa: PLR2004 - one group is agreement
+        return
+    kept = max(groups, key=len)
+    model = trusts[kept[0]]
+    for name in sorted({*trusts} - {*kept}):
+        own = trusts[name]
+        refused = not model.accepts(own)
+        refuses = not own.accepts(model)
+        yield Finding(
+            title=f"{listing(kept)} {verb(len(kept), 'rejects', 'reject')} the route certificate of {name}"
+            if refused
+            else f"{name} rejects the route certificates of {listing(kept)}",
+            detail=(f"{name} also rejects their certificates. " if refused and refuses else "")
+            + f"The CA certificates differ, so {name} has no route to the other nodes.",
+            subject=Subject("node", name),
+            nodes=(name,),
+            evidence=(
+                EvidenceEntry(name, own.certificate, _signers(model.accepted), _signers(own.signers[1:])),
+                EvidenceEntry(name, own.authorities, _signers(model.signers[1:]), _signers(own.accepted)),
+            ),
+            remedies=(
+                Remedy(
+                    f"Reissue the certificate of {name} with the CA of {kept[0]}, copy the CA file of {kept[0]} to "
+                    f"{own.authorities}, and restart Symphony there",
+                    on_each(
+                        (name,),
+                        Command(("openssl", "x509", "-noout", "-issuer", "-in", path_argument(own.certificate))),
+                        RESTART,
+                    ),
+                    Risk.DISRUPTIVE,
+                ),
+            ),
+        )
+
+
+def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[Finding]:
+    """Report CA certificates that have expired, or soon will: every certificate that they signed is refused then."""
+    found: dict[Signer, dict[str, str]] = {}
+    for node, trust in sorted(trusts.items()):
+        for each in trust.accepted:
+            if trust.is_signed_by(each):
+                found.setdefault(each, {})[node] = trust.authorities
+    for authority, places in found.items():
+        said = validity(None, authority.not_after, now, 30)
+        if said is not None:
+            severity, words = said
+            nodes = tuple(places)
+            yield Finding(
+                title=f"The CA certificate for routes on {listing(nodes)} {words}",
+                detail="Servers refuse all certificates that an expired CA signed. Existing routes stay open.",
+                subject=Subject("certificate", f"{authority.name} {authority.key_id}"),
+                nodes=nodes,
+                evidence=tuple(
+                    EvidenceEntry(node, path, "valid for at least 30 days", f"{authority.name} {words}")
+                    for node, path in places.items()
+                ),
+                remedies=(
+                    Remedy(
+                        "Renew the CA certificate with the same key, replace it in the CA file of "
+                        f"{listing(nodes)}, and restart Symphony there, one node at a time",
+                        tuple(
+                            Command(("openssl", "x509", "-noout", "-dates", "-in", path_argument(path)), node)
+                            for node, path in places.items()
+                        ),
+                        Risk.DISRUPTIVE,
+                    ),
+                ),
+                severity=severity,
+            )
+
+
+def _signers(signers: tuple[Signer, ...]) -> str:
+    return listing(dict.fromkeys(f"{each.name} ({each.key_id[:8] or 'key unknown'})" for each in signers))
+
+
+def _words(*, tls: bool) -> str:
+    return "TLS" if tls else "no TLS"
+
+
+def _unseen(sides: dict[str, Seen[bool]], routes: _Routes) -> Iterator[Gap]:
+    """Say which certificates could not be looked at, of routes to nodes that have TLS or may have it."""
+    for name, seen in sorted(routes.items()):
+        for route in seen.value:
+            plain = all(target in sides and not sides[target].value for target in route.targets)
+            if isinstance(route.certificate, Missing) and not route.certificate.is_absence and not plain:
+                yield Gap(name, route.certificate)
+
+
+def _wrong_host(routes: _Routes) -> Iterator[Finding]:
+    refused: dict[str, list[tuple[str, ConfiguredRoute, Certificate]]] = {}
+    for node, route, certificate in _shown(routes):
+        host = host_of(route.address)
+        if not any(certificate.is_valid_for(name) for name in (host, *_other_name(routes[node].value, host))):
+            refused.setdefault(route.address, []).append((node, route, certificate))
+    for address, found in sorted(refused.items()):
+        _, first, certificate = found[0]
+        dialling = tuple(sorted(node for node, _, _ in found))
+        targets = first.targets
+        names = listing(certificate.names or ()) or "no host name"
+        yield Finding(
+            title=f"The certificate of {listing(targets)} is not valid for {host_of(address)}, the host in its route",
+            detail=f"It is valid for {names}. {listing(dialling)} {verb(len(dialling), 'refuses', 'refuse')} it and "
+            f"cannot connect to {address}. {listing(targets)} can still connect to the other nodes.",
+            subject=Subject("route", address),
+            nodes=targets,
+            evidence=tuple(
+                EvidenceEntry(node, route.where, f"a certificate valid for {host_of(address)}", f"{address}: {names}")
+                for node, route, _ in found
+            ),
+            remedies=(
+                Remedy(
+                    f"Reissue the certificate of {listing(targets)} with {host_of(address)} in its alternative names, "
+                    "and restart Symphony there",
+                    on_each(
+                        targets,
+                        Command(
+                            ("openssl", "s_client", "-connect", address),
+                            input="/dev/null",
+                            pipe=("openssl", "x509", "-noout", "-ext", "subjectAltName"),
+                        ),
+                        RESTART,
+                    ),
+                    Risk.DISRUPTIVE,
+                ),
+                edit(
+                    "nats.config",
+                    dialling,
+                    f"change the host of {address} in cluster.routes to a name in the certificate instead",
+                ),
+            ),
+        )
+
+
+def _out_of_time(routes: _Routes, now: float) -> Iterator[Finding]:
+    late: dict[str, tuple[Certificate, str, dict[str, str]]] = {}
+    for _, route, certificate in _shown(routes):
+        said = validity(certificate.not_before, certificate.not_after, now, 0)
+        if said is not None:
+            for target in route.targets:
+                late.setdefault(certificate.digest, (certificate, said[1], {}))[2][target] = route.address
+    for digest, (certificate, words, places) in sorted(late.items()):
+        nodes = tuple(sorted(places))
+        yield Finding(
+            title=f"The route certificate of {listing(nodes)} {words}",
+            detail="Existing routes stay open, but servers refuse new ones in both directions.",
+            subject=Subject("certificate", digest),
+            nodes=nodes,
+            evidence=tuple(
+                EvidenceEntry(node, address, "a valid certificate", words) for node, address in sorted(places.items())
+            ),
+            remedies=(renew(certificate, nodes),),
+        )
+
+
+_USAGES = {"client": "clientAuth", "server": "serverAuth"}
+
+
+def _wrong_usage(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
+    """Report certificates that a server cannot use in both directions of a route."""
+    encrypted = [node for node in cluster.nodes if node.name in sides and sides[node.name].value]
+    for role, usage in _USAGES.items():
+        places: dict[str, PortCertificate] = {}
+        for node in encrypted:
+            for entry in _of_routes(node):
+                if isinstance(entry.certificate, Seen) and role in entry.certificate.value.refused_roles:
+                    places.setdefault(node.name, entry)
+        if places:
+            yield _lacks_usage(tuple(sorted(places)), places, role, usage)
+
+
+def _lacks_usage(nodes: tuple[str, ...], places: dict[str, PortCertificate], role: str, usage: str) -> Finding:
+    if role == "server":
+        effect = f"The other nodes cannot connect to {listing(nodes)}."
+    elif len(nodes) == 1:
+        effect = f"{nodes[0]} cannot connect to the other nodes, but they can connect to it."
+    else:
+        effect = f"{listing(nodes)} refuse each other's routes."
+    return Finding(
+        title=f"The route {verb(len(nodes), 'certificate', 'certificates')} of {listing(nodes)} "
+        f"{verb(len(nodes), 'lacks', 'lack')} the key usage {usage}",
+        detail=effect
+        + ("" if any(each.live for each in places.values()) else " The next start loads the certificate."),
+        subject=Subject("cluster", f"route {usage}"),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(node, places[node].where, "serverAuth and clientAuth", f"no {usage}") for node in nodes
+        ),
+        remedies=(_reissue_for_routes(nodes, places),),
+    )
+
+
+def _of_routes(node: Node) -> tuple[PortCertificate, ...]:
+    """Return the certificates of a node's routes; Symphony uses those of the client port where there are no others."""
+    entries = node.certificates.value if isinstance(node.certificates, Seen) else ()
+    own = tuple(entry for entry in entries if entry.port is Port.ROUTE)
+    return own or tuple(entry for entry in entries if entry.port is Port.CLIENT)
+
+
+def _reissue_for_routes(nodes: tuple[str, ...], places: dict[str, PortCertificate]) -> Remedy:
+    order = ", one node at a time" if len(nodes) > 1 else ""
+    return Remedy(
+        f"Reissue {verb(len(nodes), 'the certificate', 'the certificates')} of {listing(nodes)} with the key usages "
+        f"serverAuth and clientAuth, and restart Symphony there{order}. If your CA does not issue such certificates, "
+        "use a private CA for the tls block of cluster on all nodes",
+        tuple(replace(each, node=node) for node in nodes for each in (_show_usage(places[node]), RESTART)),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _show_usage(entry: PortCertificate) -> Command:
+    read = ("openssl", "x509", "-noout", "-ext", "extendedKeyUsage")
+    if entry.live:
+        return Command(("openssl", "s_client", "-connect", entry.where), input="/dev/null", pipe=read)
+    return Command((*read, "-in", path_argument(entry.where)))
+
+
+def _shown(routes: _Routes) -> Iterator[tuple[str, ConfiguredRoute, Certificate]]:
+    """Yield the routes to other nodes whose certificate was seen: one to no node is another rule's."""
+    for node, seen in routes.items():
+        for route in seen.value:
+            if isinstance(route.certificate, Seen) and route.targets not in {(), (node,)}:
+                yield node, route, route.certificate.value
+
+
+def _other_name(routes: tuple[ConfiguredRoute, ...], host: str) -> tuple[str, ...]:
+    """Return the first host name in a node's routes: its server accepts it for a route by IP address."""
+    hosts = (host_of(route.address) for route in routes if is_address(host))
+    return tuple(name for name in hosts if not is_address(name))[:1]

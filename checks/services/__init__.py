@@ -1,0 +1,1 @@
+"""Checks of Symphony's own services."""

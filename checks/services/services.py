@@ -1,0 +1,249 @@
+"""What instances and services answer: the UI ports, and what extensions are told of the cluster."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogKind,
+    Missing,
+    Node,
+    Remedy,
+    Same,
+    Seen,
+    SettingChange,
+    Severity,
+    State,
+    Subject,
+    Ui,
+    UiAnswer,
+    check,
+    known,
+    on_each,
+    replicas_wanted,
+)
+
+from ..common.ongoing_complaints import recent_events
+from ..common.wording import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, listing, plural, verb
+from ..remedies.commands import edit, restart
+from ..remedies.starting import start
+
+_NOT_TOLD = frozenset({301, 302, 303, 307, 308, 401, 403})
+"""Answers that stand before the instance and say nothing of it."""
+
+
+@check(
+    "UI001",
+    name="ui-unhealthy",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.UI, Kind.RUNNING),
+    explained_by=(
+        Because("QU001", Same.CLUSTER),
+        *DOWN,
+        Because("CF006", Same.NODES),
+        Because("CF007", Same.NODES),
+        Because("CF001", Same.NODES),
+        Because("CF002", Same.NODES),
+        *ISOLATED,
+        Because("JS006", Same.CLUSTER),
+        Because("RT006", Same.NODES),
+        Because("RT003", Same.NODES),
+        *SLOW_SERVER,
+    ),
+)
+def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The UI port of an instance does not respond, or reports that the instance is degraded or not ready.
+
+    What it means: the load balancer sends users to this node, where they get errors. If ping responds but health does
+    not, the instance is up, but NATS or messaging is not.
+
+    How it is seen: GET of /api/v1/ping, /api/v1/health and /api/v1/ready on the UI port (network.uiport, else 8080), on
+    the host of the node's client port: 200 is healthy, 503 is degraded or not ready. A connection timeout is not a
+    finding, because a firewall may cause it. If the node's server is unreachable, only responses of an instance count,
+    because the directory may be a copy from another machine.
+
+    What else it could be: an instance that is starting, a UI port that accepts only the load balancer, or another
+    program on that port.
+
+    By hand: read the components in the response of the health endpoint, and the instance's log.
+
+    Verify: `curl -i http://NODE:8080/api/v1/health` returns 200.
+    """
+    answers, gaps = known(cluster, lambda node: node.ui)
+    yield from gaps
+    running, gaps = known(cluster, lambda node: node.running)
+    yield from gaps
+    for node in cluster.nodes:
+        seen = answers.get(node.name)
+        # where nothing of a node is reached from here, its UI port is not either; an instance that answers is reached
+        if seen is None or (node.name not in running and not _pings(seen.value)):
+            continue
+        if seen.value.refused:
+            yield _refused(node, seen)
+            continue
+        untold = [each for each in seen.value.answers if each.status in _NOT_TOLD]
+        for each in untold:
+            why = f"{seen.value.address}{each.path} returned {each.status} instead of the state of the instance"
+            yield Gap(node.name, Missing(State.UNREADABLE, why, seen.value.address))
+        bad = [each for each in seen.value.answers if not each.ok and each not in untold]
+        if bad:
+            yield _unhealthy(node, seen, bad)
+
+
+def _pings(ui: Ui) -> bool:
+    return any(each.ok and each.path.endswith("/ping") for each in ui.answers)
+
+
+def _refused(node: Node, seen: Seen[Ui]) -> Finding:
+    return Finding(
+        title=f"The UI port of {node.name} refuses connections",
+        detail=f"Nothing listens on {seen.value.address}. The NATS server of the node is "
+        f"{'down' if node.is_down else 'up'}.",
+        subject=Subject("node", node.name),
+        nodes=(node.name,),
+        evidence=(EvidenceEntry(node.name, seen.where, "a response to /api/v1/ping", "connection refused"),),
+        # to start what runs does nothing
+        remedies=(restart((node.name,), "its server is up, but its UI is not") if node.is_up else start((node.name,)),),
+    )
+
+
+def _unhealthy(node: Node, seen: Seen[Ui], bad: list[UiAnswer]) -> Finding:
+    by_path = {each.path.rpartition("/")[2]: each for each in bad}
+    pings = "ping" not in by_path
+    words = next((each.words[0] for each in bad if each.words), "")
+    if not pings:
+        title = f"The UI port of {node.name} does not respond like a Symphony instance: {_actual(by_path['ping'])}"
+    elif "health" in by_path:
+        title = f"{node.name} is degraded: {words or _actual(by_path['health'])}"
+    else:
+        title = f"{node.name} is not ready for traffic: {words or _actual(bad[0])}"
+    look = Remedy(
+        f"Check the health response and the log of {node.name}",
+        on_each(
+            (node.name,),
+            # without -g curl takes brackets and braces for a pattern of many addresses
+            Command(("curl", "-s", "-g", f"http://{seen.value.address}/api/v1/health")),
+            Command(("sudo", "journalctl", "-u", "symphony", "-n", "200", "--no-pager")),
+        ),
+    )
+    return Finding(
+        title=title,
+        detail=(
+            "The instance is up, but a component that it needs is not."
+            if pings
+            else "Users that the load balancer sends to this node get an error."
+        ),
+        subject=Subject("node", node.name),
+        nodes=(node.name,),
+        evidence=tuple(
+            EvidenceEntry(node.name, f"{seen.value.address}{each.path}", "200", _actual(each)) for each in bad
+        ),
+        remedies=(restart((node.name,), "its components then connect again"), look)
+        if pings
+        else (look, restart((node.name,), "do this if the log shows no other cause")),
+    )
+
+
+def _actual(answer: UiAnswer) -> str:
+    status = "" if answer.status is None else str(answer.status)
+    return ", ".join(filter(None, (status, *answer.words))) or "no response"
+
+
+@check(
+    "UI002",
+    name="ui-origin-refused",
+    severity=Severity.WARNING,
+    needs=(Kind.LOG,),
+    # websocket.same_origin behind a load balancer
+    explained_by=(Because("LB003", Same.NODES, kind="setting"),),
+)
+def ui_origin_refused(
+    cluster: Cluster, *, least_lines: float = 3, recent_seconds: float = 3600
+) -> Iterator[Finding | Gap]:
+    """The nodes refuse browsers, because the address of the user interface is not allowed for WebSockets.
+
+    What it means: the user interface loads, but does not connect. This often starts when users get a new address, such
+    as that of a load balancer, or https instead of http.
+
+    How it is seen: the log contains 'websocket handshake error: origin not allowed' at least least_lines times since
+    the last start, and the last time within recent_seconds.
+
+    What else it could be: a page of another site that connects to your cluster. The nodes are right to refuse it.
+
+    By hand: in the browser, read the address of the user interface. Add it, as in https://HOST, to allowed_origins in
+    the websocket block of nats.config on all nodes, and restart them one at a time. With same_origin, only pages from
+    the node's own address and port are allowed.
+
+    Verify: reload the user interface; the log contains no further refusal.
+    """
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    refused = {
+        node: event
+        for node, event in recent_events(cluster, logs, LogKind.ORIGIN, recent_seconds)
+        if event.count >= least_lines
+    }
+    if refused:
+        change = "add the address that users open, such as https://HOST, to allowed_origins of websocket"
+        yield Finding(
+            title=f"{listing(refused)} {verb(len(refused), 'refuses', 'refuse')} browsers: "
+            "the address of their page is not allowed",
+            detail="For these users, the user interface loads but does not connect.",
+            subject=Subject("setting", "nats.config/websocket.allowed_origins"),
+            nodes=tuple(refused),
+            evidence=tuple(
+                EvidenceEntry(node, event.where, "a WebSocket connection", event.text)
+                for node, event in refused.items()
+            ),
+            remedies=(edit("nats.config", refused, change, setting=SettingChange("websocket.allowed_origins")),),
+        )
+
+
+@check(
+    "EX001",
+    name="cluster-info-disagrees",
+    severity=Severity.WARNING,
+    needs=(Kind.CLUSTER_INFO,),
+    explained_by=(
+        Because("QU001", Same.CLUSTER),
+        Because("CF006", Same.CLUSTER),
+        *LESS_REDUNDANT,
+    ),
+)
+def cluster_info_disagrees(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """cirata.services.cluster.info returns the wrong number of replicas to extensions.
+
+    What it means: extensions that use the default of the SDK create their buckets with this number of replicas. With
+    too few replicas, one failed node can lose data. With too many, the servers refuse to create the bucket.
+
+    How it is seen: the doctor calls the service over NATS, with credentials of an account that has access. Expected are
+    3 replicas for 3 and 4 nodes, 5 for 5 or more nodes, and 1 for fewer.
+
+    What else it could be: a node was added or removed recently, or the doctor does not know all nodes.
+
+    By hand: check that the routes of every node contain all others, and restart Symphony, one node at a time.
+
+    Verify: `nats req cirata.services.cluster.info ''` with the same credentials.
+    """
+    info = cluster.cluster_info
+    if isinstance(info, Missing):
+        yield Gap(None, info)
+        return
+    wanted = replicas_wanted(cluster.size)
+    if info.value.replicas == wanted:
+        return
+    yield Finding(
+        title=f"cirata.services.cluster.info returns {plural(info.value.replicas, 'replica')}; expected {wanted}",
+        detail="Extensions that use the default of the SDK create their buckets with this number of replicas.",
+        subject=Subject("cluster", "cirata.services.cluster.info"),
+        nodes=tuple(node.name for node in cluster.nodes),
+        evidence=(EvidenceEntry("cluster", info.where, f"{wanted}", f"{info.value.replicas}"),),
+        remedies=(restart((node.name for node in cluster.nodes), "Symphony counts the nodes only when it starts"),),
+    )

@@ -1,0 +1,1 @@
+"""Checks of streams, consumers, stores and the meta group."""

@@ -1,0 +1,113 @@
+"""The system buckets, without which Symphony does not work."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    SYSTEM_BUCKETS,
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Mapping,
+    Reason,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.wording import AT_RISK, account_words
+from ..remedies.commands import restart_commands
+
+
+@check(
+    "JS005",
+    name="system-bucket-missing",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.STREAMS,),
+    explained_by=(
+        # empty buckets must not take the place of those that can still be saved
+        *(Because(each.code, Same.CLUSTER) for each in AT_RISK),
+        Because("DL006", Same.CLUSTER),
+        Because("DL007", Same.CLUSTER),
+        Because("QU001", Same.CLUSTER),
+        Because("ID004", Same.CLUSTER),
+        Because("JS006", Same.CLUSTER),
+        Because("CF002", Same.CLUSTER),
+        # Symphony's own account
+        *(Because(code, Same.ACCOUNT) for code in ("AC008", "AC005", "AC001", "AC003")),
+        Because("AC009", Same.CLUSTER),
+    ),
+    compares=True,
+)
+def system_bucket_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """One of the seven system buckets of Symphony does not exist.
+
+    What it means: its data is lost or never existed: roles, role assignments, shares, licenses, usage, business units
+    or enforcement state.
+
+    How it is seen: KV_symphony_roles or one of the other six is missing in the Symphony account, on every server or on
+    every node's disk.
+
+    What else it could be: Symphony never ran with a quorum in this cluster. It creates the buckets when it starts.
+
+    By hand: restart Symphony on one node while the cluster has a quorum. It creates the missing buckets, without their
+    former contents. Restore those from a backup.
+
+    Verify: `nats kv ls` in the Symphony account lists all seven.
+    """
+    values, gaps = known(cluster, lambda node: node.streams)
+    # an encrypted store hides the configurations of its streams, but not their names
+    gaps = tuple(each for each in gaps if each.missing.reason is not Reason.ENCRYPTED)
+    yield from gaps
+    account = cluster.symphony_account
+    owned = {stream.name for stream in cluster.streams if stream.config.mirror is None and stream.account == account}
+    for node in cluster.nodes:
+        if isinstance(node.stream_directories, Seen) and not isinstance(node.jetstream, Seen):
+            owned.update(
+                each.name
+                for each in node.stream_directories.value
+                if each.encrypted and account in {each.account, None}
+            )
+    missing = [bucket for bucket in SYSTEM_BUCKETS if bucket not in owned]
+    # what a node that was not looked at may hold alone, as one of R=1, cannot be called missing
+    if not missing or not values or gaps:
+        return
+    if len(missing) == len(SYSTEM_BUCKETS):
+        yield _buckets_missing(cluster, Subject("account", account or "symphony"), "The system buckets do not", values)
+        return
+    for bucket in missing:
+        yield _buckets_missing(cluster, Subject("stream", bucket, account), f"System bucket {bucket} does not", values)
+
+
+def _buckets_missing(cluster: Cluster, subject: Subject, what: str, values: Mapping[str, Seen[object]]) -> Finding:
+    nodes = tuple(sorted(values))
+    key = cluster.symphony_account
+    account = f"account {account_words(cluster, key)}" if key else "the Symphony account"
+    return Finding(
+        title=f"{what} exist",
+        detail=(
+            f"Symphony needs it in {account}. Its data was lost, or Symphony never had a quorum to create it."
+            if subject.kind == "stream"
+            else f"Symphony needs seven system buckets in {account}: {', '.join(SYSTEM_BUCKETS)}."
+        ),
+        subject=subject,
+        nodes=nodes,
+        evidence=tuple(EvidenceEntry(node, values[node].where, subject.name, "missing") for node in nodes),
+        remedies=(
+            Remedy(
+                f"Restart Symphony on {nodes[0]} while the cluster has a quorum. It then creates the missing buckets, "
+                "without their former data",
+                restart_commands(nodes[:1]),
+                Risk.DISRUPTIVE,
+            ),
+        ),
+    )

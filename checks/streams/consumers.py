@@ -1,0 +1,335 @@
+"""Consumers: those that deliver nothing, and those that no client uses."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    Consumer,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+    peer_id,
+)
+
+from ..common.clocks import electing, is_young
+from ..common.ongoing_complaints import duration
+from ..common.wording import (
+    DIVIDED,
+    DOWN,
+    ISOLATED,
+    LESS_REDUNDANT,
+    STORE_OUTDATED,
+    account_words,
+    by_server_name,
+    listing,
+    plural,
+)
+from ..remedies.commands import nats, option
+
+_STARTED = 60.0
+"""Seconds in which clients come back to a server that was restarted."""
+
+_MOST_NAMED = 20
+
+_UNUSABLE = (
+    Because("QU001", Same.CLUSTER),
+    Because("JS006", Same.CLUSTER),
+    Because("JS004", Same.CLUSTER),
+    *LESS_REDUNDANT,
+)
+"""Clients that cannot reach a stream use no consumer."""
+
+
+@check(
+    "CO001",
+    name="consumer-stalled",
+    severity=Severity.WARNING,
+    transient=True,
+    needs=(Kind.JETSTREAM,),
+    explained_by=_UNUSABLE,
+)
+def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limit: int = 10) -> Iterator[Finding | Gap]:
+    """A consumer delivers nothing while messages wait: its limit of unacknowledged messages is reached.
+
+    What it means: a client received messages and does not acknowledge them. The server delivers no further message
+    until it does, or until ack_wait is over.
+
+    How it is seen: num_ack_pending has reached max_ack_pending, messages wait, and nothing was delivered or
+    acknowledged for idle_seconds, or between two samples (--samples 2). Consumers with a limit below least_limit
+    process one message after the other: two samples do not prove that they stall.
+
+    What else it could be: a client that needs a long time for each message.
+
+    By hand: find the client that reads this consumer, and check why it does not acknowledge.
+
+    Verify: `nats consumer info STREAM CONSUMER` shows fewer outstanding acks than the maximum.
+    """
+    yield from _gaps(cluster)
+    samples = _consumers(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    earlier = {_key(each): each for _, each in samples}
+    for node, each in _led_consumers(cluster):
+        if each.is_paused or not each.waiting or not 0 < each.limit <= each.unacknowledged:
+            continue
+        idle, before = cluster.observed_at - each.active_at, earlier.get(_key(each))
+        is_still = before is not None and each.limit >= least_limit and _position(before) == _position(each)
+        if idle < idle_seconds and not is_still:
+            continue
+        yield Finding(
+            title=f"Consumer {each.name} of stream {each.stream} is stalled: {each.unacknowledged} of "
+            f"{each.limit} messages are unacknowledged",
+            detail=f"{plural(each.waiting, 'message')} {'is' if each.waiting == 1 else 'are'} waiting. The client has "
+            f"not acknowledged any message for {duration(idle)}.",
+            subject=Subject("consumer", f"{each.stream} > {each.name}", each.account),
+            nodes=(node,),
+            evidence=(
+                EvidenceEntry(
+                    node,
+                    "JSZ",
+                    f"fewer unacknowledged messages than max_ack_pending {each.limit}",
+                    str(each.unacknowledged),
+                ),
+            ),
+            remedies=(
+                Remedy(
+                    "Find the client that does not acknowledge messages, and restart it. Use credentials of account "
+                    f"{account_words(cluster, each.account)}",
+                    (_look(each),),
+                ),
+                Remedy(
+                    "List the connections of the account, with system-account credentials",
+                    (Command(("nats", "server", "report", "connections", *option("--account", each.account))),),
+                ),
+            ),
+        )
+
+
+@check(
+    "CO002",
+    name="consumer-unhealthy",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.JETSTREAM,),
+    explained_by=(
+        *_UNUSABLE,
+        *DIVIDED,
+        # an empty store outvotes the data, or does not have it
+        Because("DL002", Same.CLUSTER),
+        Because("JS013", Same.CLUSTER),
+        *DOWN,
+        *ISOLATED,
+        *STORE_OUTDATED,
+        *(Because(code, Same.NODES) for code in ("JS003", "JS007", "JS016", "JS018", "RT006")),
+    ),
+)
+def consumer_unhealthy(
+    cluster: Cluster, *, idle_seconds: float = 60.0, settling_seconds: int = 10
+) -> Iterator[Finding | Gap]:
+    """A consumer has no leader, has missing replicas, or delivers nothing to a waiting client.
+
+    What it means: its clients receive no messages, or the loss of one more node stops them. The stream itself can be
+    healthy, because a consumer has a separate Raft group.
+
+    How it is seen: none of the servers with the consumer reports a leader, or the leader had no contact with a replica
+    for 10 s. Or messages and clients wait, no limit is reached, and there was no delivery for idle_seconds (JSZ).
+
+    What else it could be: an election. Use --wait to check again later. While no node is down, a consumer without a
+    leader is not reported until settling_seconds after a server started.
+
+    By hand: let the consumer elect another leader. If that does not help, restart the node that leads it.
+
+    Verify: `nats consumer info STREAM CONSUMER` shows a leader and current replicas.
+    """
+    yield from _gaps(cluster)
+    nodes = by_server_name(cluster)
+    nodes = {peer_id(name): node for name, node in nodes.items()} | nodes
+    leaderless: dict[tuple[str, str, str], dict[str, Consumer]] = {}
+    led = set()
+    for node, each in _consumers(cluster):
+        if not each.leader and cluster.size > 1:
+            leaderless.setdefault(_key(each), {})[node] = each
+            continue
+        led.add(_key(each))
+        idle = cluster.observed_at - each.active_at
+        has_room = not each.limit or each.unacknowledged < each.limit
+        is_stuck = each.has_client and each.waiting and has_room and not each.is_paused and not each.has_conditions
+        if each.unheard:
+            missing = tuple(sorted(nodes[name].name if name in nodes else name for name in each.unheard))
+            yield _unhealthy(cluster, each, missing, f"has no healthy replica on {listing(missing)}", "unreachable")
+        elif is_stuck and idle >= idle_seconds:
+            yield _unhealthy(
+                cluster, each, (node,), "delivers nothing to a waiting client", f"idle for {duration(idle)}"
+            )
+    without = [every for key, every in sorted(leaderless.items()) if key not in led]
+    young = tuple(electing(cluster, settling_seconds)) if without else ()
+    yield from young
+    for every in without if not young else ():
+        each = next(iter(every.values()))
+        yield _unhealthy(cluster, each, tuple(sorted(every)), "has no leader", "no leader")
+
+
+def _unhealthy(cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], what: str, actual: str) -> Finding:
+    can_step_down = bool(consumer.leader) and not consumer.stream.startswith(("-", "@"))
+    step_down = nats("consumer", "cluster", "step-down", consumer.stream, name=consumer.name)
+    return Finding(
+        title=f"Consumer {consumer.name} of stream {consumer.stream} {what}",
+        detail=f"{plural(consumer.waiting, 'message')} {'is' if consumer.waiting == 1 else 'are'} waiting.",
+        subject=Subject("consumer", f"{consumer.stream} > {consumer.name}", consumer.account),
+        nodes=nodes,
+        evidence=tuple(EvidenceEntry(node, "JSZ", "a healthy consumer", actual) for node in nodes),
+        remedies=(
+            Remedy(
+                (
+                    "Make the consumer elect a new leader"
+                    if can_step_down
+                    else "Check whether the consumer has a leader now"
+                )
+                + f", with credentials of account {account_words(cluster, consumer.account)}",
+                (step_down,) if can_step_down else (_look(consumer),),
+            ),
+        ),
+    )
+
+
+@check(
+    "CO003",
+    name="consumers-abandoned",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM,),
+    explained_by=_UNUSABLE,
+)
+def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: float = 10.0) -> Iterator[Finding | Gap]:
+    """Many consumers on a stream that no client uses.
+
+    What it means: each consumer needs memory, and in a cluster also a Raft group. A stream that deletes messages once
+    all consumers have them keeps every message. The usual cause is a client that creates a new durable consumer at each
+    start.
+
+    How it is seen: more than `most` consumers of one stream for which no client waits, and that were idle for
+    idle_seconds.
+
+    What else it could be: clients that are stopped temporarily.
+
+    By hand: delete the consumers that no client needs. Let the client use one name, or set inactive_threshold.
+
+    Verify: `nats consumer report STREAM` shows the consumers in use.
+    """
+    yield from _gaps(cluster)
+    found: dict[tuple[str, str], list[tuple[str, Consumer]]] = {}
+    young = {node.name for node in cluster.nodes if is_young(cluster, node.name, _STARTED)}
+    for node, each in _led_consumers(cluster):
+        if not each.has_client and node not in young and cluster.observed_at - each.active_at >= idle_seconds:
+            found.setdefault((each.account, each.stream), []).append((node, each))
+    for (account, stream), consumers in sorted(found.items()):
+        if len(consumers) <= most:
+            continue
+        yield Finding(
+            title=f"Stream {stream} has {len(consumers):,} consumers that no client uses",
+            detail="They use memory and slow down the cluster.",
+            subject=Subject("stream", stream, account),
+            nodes=tuple(sorted({node for node, _ in consumers})),
+            evidence=tuple(
+                EvidenceEntry(node, "JSZ", "a client that waits for messages", f"none for consumer {each.name}")
+                for node, each in consumers[:_MOST_NAMED]
+            ),
+            remedies=(
+                Remedy(
+                    "List the consumers, and delete those that no client needs. Use credentials of account "
+                    f"{account_words(cluster, account)}",
+                    (nats("consumer", "report", name=stream),),
+                ),
+            ),
+        )
+
+
+def _gaps(cluster: Cluster) -> Iterator[Gap]:
+    """Yield the servers of which not all consumers are known."""
+    servers, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    yield from (
+        Gap(node, seen.value.consumers_lacking)
+        for node, seen in sorted(servers.items())
+        if seen.value.consumers_lacking is not None
+    )
+
+
+@check(
+    "CO004",
+    name="messages-redelivered",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM,),
+    explained_by=_UNUSABLE,
+)
+def messages_redelivered(
+    cluster: Cluster, *, least_repeated: int = 10, recent_seconds: float = 600
+) -> Iterator[Finding | Gap]:
+    """A consumer delivers the same messages repeatedly, because its client does not acknowledge them.
+
+    What it means: the client fails while it processes a message, often always the same one. It does its work several
+    times, and other messages wait. After max_deliver attempts, the message is never processed.
+
+    How it is seen: since the last acknowledged position, the consumer delivered at least least_repeated messages more
+    than the stream contains (JSZ), the last one within recent_seconds.
+
+    What else it could be: ack_wait is shorter than the client needs for one message.
+
+    By hand: read the first message that is not acknowledged, and the log of the client. Correct the client, or delete
+    the message if it is not needed.
+
+    Verify: `nats consumer info STREAM CONSUMER` shows no redelivered messages.
+    """
+    yield from _gaps(cluster)
+    for node, each in _led_consumers(cluster):
+        if each.repeated < least_repeated or cluster.observed_at - each.active_at > recent_seconds:
+            continue
+        yield Finding(
+            title=f"Consumer {each.name} of stream {each.stream} repeated {plural(each.repeated, 'message')}",
+            detail=f"The client receives the same messages again and does not acknowledge them: "
+            f"{plural(each.unacknowledged, 'message')} after position {each.acknowledged}.",
+            subject=Subject("consumer", f"{each.stream} > {each.name}", each.account),
+            nodes=(node,),
+            evidence=(EvidenceEntry(node, "JSZ", "each message is delivered once", f"{each.repeated} repetitions"),),
+            remedies=(
+                Remedy(
+                    "Check the log of the client, and increase ack_wait if it needs more time for a message. Use "
+                    f"credentials of account {account_words(cluster, each.account)}",
+                    (_look(each),),
+                ),
+            ),
+        )
+
+
+def _led_consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
+    """Yield each consumer once; without a leader every server of its group reports it."""
+    return ((node, each) for node, each in _consumers(cluster) if each.leader or cluster.size == 1)
+
+
+def _consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
+    """Yield each consumer with the node that leads it."""
+    for node in cluster.nodes:
+        for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
+            yield node.name, each
+
+
+def _key(consumer: Consumer) -> tuple[str, str, str]:
+    return consumer.account, consumer.stream, consumer.name
+
+
+def _position(consumer: Consumer) -> tuple[int, int, float]:
+    return consumer.acknowledged, consumer.unacknowledged, consumer.active_at
+
+
+def _look(consumer: Consumer) -> Command:
+    if consumer.stream.startswith(("-", "@")):
+        return nats("consumer", "report", name=consumer.stream)
+    return nats("consumer", "info", consumer.stream, name=consumer.name)

@@ -1,0 +1,795 @@
+"""Data at risk: what the next start, restart or removal of a node would destroy, and what was destroyed already."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    NEW_META_GROUP,
+    Because,
+    Cluster,
+    Command,
+    Evidence,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterable,
+    Iterator,
+    Kind,
+    Log,
+    LogEvent,
+    LogKind,
+    Mapping,
+    Missing,
+    Node,
+    Position,
+    Prediction,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Severity,
+    Store,
+    StreamKey,
+    Subject,
+    check,
+    held_streams,
+    known,
+    on_each,
+    peer_id,
+    will_be_clustered,
+)
+
+from ..common.wording import DIVIDED, listing, plural, verb
+from ..remedies.commands import PREPARED_START
+from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
+from ..remedies.procedures import (
+    adopt,
+    back_up_and_restore,
+    bring_back,
+    can_replace_others,
+    copy_storage,
+    has_every_replicated,
+    keep_name,
+    keep_system_account,
+    move_store,
+    put_back_single_copies,
+    rejoin,
+    restore_named_storage,
+    restore_storage,
+    start_in_order,
+    use_former_store,
+)
+
+_MOST_ACCOUNTS = 5
+"""Accounts whose directories are searched for."""
+
+_CLOCKS = 2.0
+"""Seconds by which the clocks of two nodes can differ."""
+
+_MOST_EVIDENCE = 200
+"""Streams that one finding names in its evidence."""
+
+
+@check(
+    "DL001",
+    name="standalone-streams",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE, Kind.STREAM_DIRECTORIES),
+    protects_data=True,
+)
+def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node has streams that the meta group does not know; the server will delete them.
+
+    What it means: within 30 seconds after a server has started with a meta leader, it deletes every stream that the
+    meta group did not assign ('Detected orphaned stream ..., will cleanup'). From 2.15 on, it can do so at once and
+    without a line in its log. This happens when a single instance with data
+    becomes a member of a cluster, when a node gets another system account, and to buckets that were created while a
+    node ran alone.
+
+    How it is seen: the streams on the node's disk are neither in the state of the meta group on any disk nor
+    assigned by any server, and nats.config has a cluster block.
+
+    What else it could be: a directory of another cluster was given to --node.
+
+    By hand: stop the node. Start it alone, without its cluster block, and back up every account. Then start the cluster
+    with empty stores and restore the streams. A server that runs alone does not load streams with several replicas:
+    save their directories, create the streams again with one replica, and put the directories back while all nodes are
+    stopped. To turn a single instance into a cluster, use `symphony-doctor join`: it does all of this and keeps all
+    streams. If the nodes have different identities, choose the node whose data stays, and name it first. The data of
+    the others is moved aside.
+
+    Verify: `nats server report jetstream` lists the streams, and they have replicas on all nodes.
+    """
+    yield from _gaps(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
+    prediction = Prediction(cluster)
+    at_risk = prediction.unassigned
+    if not at_risk:
+        return
+    names = tuple(sorted(at_risk))
+    streams = tuple(sorted({key for keys in at_risk.values() for key in keys}))
+    running = tuple(name for name in names if _follows_leader(cluster.node(name)))
+    when = (
+        "within 30 s after the next start, once there is a meta leader"
+        if not running
+        else "within 30 s after the start, or at the next restart"
+    )
+    kept, foreign = kept_and_foreign(cluster)
+    is_choice = not {*names}.isdisjoint(kept) and not {*names}.isdisjoint(foreign)
+    yield Finding(
+        title=f"{plural(len(streams), 'stream')} on {listing(names)} will be deleted: the meta group does not know "
+        f"{verb(len(streams), 'it', 'them')}",
+        detail=f"The {verb(len(names), 'server', 'servers')} will delete {_names(streams)} {when}. "
+        + (
+            f"Stop {listing(running)} now. "
+            f"Do not start {verb(len(running), 'it', 'them')} before the streams are saved."
+            if running
+            else f"Do not start {listing(names)} before the streams are saved."
+        )
+        + (" These nodes have different identities, so their data cannot be merged." if is_choice else ""),
+        subject=Subject("node", ", ".join(names)),
+        nodes=names,
+        evidence=tuple(
+            entry
+            for name in names
+            for entry in _evidence(name, _place(cluster.node(name)), "assigned by the meta group", at_risk[name])
+        )[:_MOST_EVIDENCE],
+        remedies=_saved(cluster, names, streams, kept, foreign),
+        decision=choice_of_data(cluster, names) if is_choice else "",
+    )
+
+
+def _saved(
+    cluster: Cluster,
+    names: tuple[str, ...],
+    streams: tuple[StreamKey, ...],
+    kept: tuple[str, ...],
+    foreign: tuple[str, ...],
+) -> tuple[Remedy, ...]:
+    """Choose the procedure: one server alone loads no replicated stream.
+
+    ``foreign`` are the nodes with another operator than ``kept``: their accounts will not exist in the cluster.
+    """
+    former = keep_system_account(cluster, names)
+    if former:
+        return former
+    is_new = not Prediction(cluster).assignments
+    own = tuple(name for name in names if name not in foreign)
+    if not own:
+        return (share_identity(cluster, kept, foreign),)
+    if own != names:
+        primary = source_of(cluster, own)
+        # with a second node of its identity, a start of the primary would delete its streams
+        can_run = len(kept) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
+        if len(own) == 1 and can_run and (places := join_arguments(cluster, primary)) is not None:
+            return (keep_one(cluster, primary, (name for name in names if name in foreign), places),)
+        if is_new:
+            held_there = {key for name in own for key in held_streams_of(cluster, name)}
+            names, streams = own, tuple(key for key in streams if key in held_there)
+    replicated = {
+        StreamKey(each.account, each.name)
+        for node in cluster.nodes
+        if isinstance(node.stream_directories, Seen)
+        for each in node.stream_directories.value
+        if each.config is not None and each.config.num_replicas > 1
+    }
+    if replicated.intersection(streams):
+        return (adopt(cluster, names, streams),)
+    on_disk = {name: held_streams_of(cluster, name) for name in names}
+    held = {name: tuple(key for key in streams if key in keys) for name, keys in on_disk.items()}
+    # where a stream is on several nodes, it is restored from the one with most of them
+    most = sorted(filter(held.get, held), key=lambda name: (-len(held[name]), name))
+    remedy = back_up_and_restore(cluster, {name: held[name] for name in most}, is_new=is_new)
+    if is_new and len(most) == 1 and cluster.size > 1:
+        # the doctor can do it without a backup, as `symphony-doctor join` does
+        remedy = replace(remedy, action="cluster.join", parameters=(("primary", most[0]),))
+    return (remedy,)
+
+
+def held_streams_of(cluster: Cluster, name: str) -> frozenset[StreamKey]:
+    """Return the streams that a node holds."""
+    node = cluster.node(name)
+    return held_streams(node) if node is not None else frozenset()
+
+
+def _follows_leader(node: Node | None) -> bool:
+    return (
+        node is not None
+        and isinstance(node.jetstream, Seen)
+        and node.jetstream.value.meta is not None
+        and bool(node.jetstream.value.meta.leader)
+    )
+
+
+@check(
+    "DL002",
+    name="empty-majority",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE, Kind.RUNNING),
+    # nodes of another identity do not vote, and its remedy copies the storage too
+    explained_by=DIVIDED,
+    protects_data=True,
+    compares=True,
+)
+def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Nodes with empty stores would outvote the only nodes with data.
+
+    What it means: servers with empty stores count toward the quorum. If they are a majority, they elect a leader
+    without any streams, and the data of the other nodes is lost. This happens when two of three machines are replaced.
+
+    How it is seen: the stores of a majority of the nodes hold neither streams nor a meta group, another node holds
+    both, and there is no meta leader.
+
+    What else it could be: the storage directory is not mounted yet.
+
+    By hand: do not start the empty nodes. Stop the node with the data, copy its storage/ to the others, start all.
+
+    Verify: `nats server report jetstream` shows a leader and all streams.
+    """
+    yield from _gaps(cluster, Kind.STORE, Kind.RUNNING)
+    prediction = Prediction(cluster)
+    yield from _outvoted(cluster, prediction)
+    empty = prediction.empty_majority
+    # a directory without storage/ may be a copy of the configuration alone
+    if not empty or any(node.name in empty and not isinstance(node.running, Seen) for node in cluster.nodes):
+        return
+    holders = prediction.holders
+    waiting = tuple(name for name in empty if (there := cluster.node(name)) is not None and not there.is_up)
+    yield Finding(
+        title=f"{listing(empty)} {verb(len(empty), 'has an empty store', 'have empty stores')} and would outvote "
+        f"{listing(holders)}",
+        detail=f"{listing(holders)} {verb(len(holders), 'has', 'have')} the only copy of the data. "
+        + (
+            f"Do not start {listing(waiting)} before you copy the storage there."
+            if waiting
+            else f"Stop {listing(empty)} now, and copy the storage there."
+        ),
+        subject=Subject("cluster", "storage"),
+        nodes=empty,
+        evidence=tuple(
+            EvidenceEntry(
+                node.name,
+                node.store.where,
+                "the state of the meta group",
+                "present" if node.name in holders else "missing",
+            )
+            for node in cluster.nodes
+        ),
+        remedies=(
+            copy_storage(cluster, holders[0], empty)
+            if has_every_replicated(cluster, holders[0])
+            else start_in_order(cluster, (*_newest_first(cluster, holders), *empty)),
+        ),
+    )
+
+
+def _newest_first(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
+    """Return nodes by the state of the meta group in their stores, then by the time of the last message."""
+    stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
+    written = {name: max((each.written_at for each in stores[name].positions), default=0.0) for name in names}
+    index = {name: each.meta.value.index if isinstance(each.meta, Seen) else 0 for name, each in stores.items()}
+    return tuple(sorted(written, key=lambda name: (-index[name], -written[name], name)))
+
+
+def _outvoted(cluster: Cluster, prediction: Prediction) -> Iterator[Finding]:
+    """Report what happened already: a leader without the messages that another node still has."""
+    for name, streams in sorted(prediction.outvoted.items()):
+        others = tuple(node.name for node in cluster.nodes if node.name != name)
+        yield Finding(
+            title=f"{name} has the only complete copy of {plural(len(streams), 'stream')}",
+            detail=f"{_names(streams)} {verb(len(streams), 'is', 'are')} empty or incomplete on the other nodes. "
+            f"Do not restart {name}, or it will delete its own messages.",
+            subject=Subject("node", name),
+            nodes=(name,),
+            evidence=_evidence(name, "JSZ", "the same number of messages on the leader", streams),
+            remedies=(
+                copy_storage(cluster, name, others)
+                if has_every_replicated(cluster, name)
+                else Remedy(
+                    f"Keep a copy of the storage of {name}. Other nodes have streams that {name} does not have, so its "
+                    "storage cannot replace theirs. Decide for each stream which copy is right",
+                    (),
+                ),
+            ),
+        )
+
+
+@check(
+    "DL003",
+    name="last-copy",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STREAMS, Kind.RUNNING),
+    # a server under the name of another one holds back its own copies, and its former name brings them back
+    explained_by=(Because("RT004", Same.NODES),),
+    protects_data=True,
+)
+def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Finding | Gap]:
+    """The only complete copy of a stream is on a node that is down or was removed.
+
+    What it means: the streams cannot be used until that node is back. If it is replaced, renamed or removed as a peer,
+    the servers create the streams again, empty. The old node deletes its copies when it starts.
+
+    How it is seen: the state of the meta group on disk names the peers of each stream; all of them are down, no longer
+    configured, or without the directory of the stream. Memory streams and mirrors are exempt. A changed server_name has
+    the same effect: the server deletes the streams of its former name as soon as it starts.
+
+    What else it could be: a node under repair. A node that went down less than restart_seconds ago, and still has its
+    disk, counts as restarting.
+
+    By hand: start the node again, scale its streams to 3 replicas, and only then replace or remove it.
+
+    Verify: `nats stream info STREAM` shows replicas on other nodes.
+    """
+    yield from _gaps(cluster, Kind.STREAMS, Kind.RUNNING)
+    prediction = Prediction(cluster)
+    if prediction.is_whole:
+        return
+    by_holder = _out_of_reach(cluster, prediction, restart_seconds)
+    former, deleted = _renamed_servers(cluster, prediction), list[StreamKey]()
+    there = {key for node in cluster.nodes for key in held_streams(node)}
+    for holders, streams in sorted(by_holder.items()):
+        if former.keys() >= {*holders} and there.isdisjoint(streams):
+            deleted += streams
+            continue
+        yield Finding(
+            title=f"{plural(len(streams), 'stream')} {verb(len(streams), 'exists', 'exist')} only on "
+            f"{listing(holders)}",
+            detail=f"Do not replace, rename or remove {listing(holders)}: "
+            f"{_names(tuple(sorted(streams)))} would be lost.",
+            subject=Subject("node", ", ".join(holders)),
+            nodes=holders,
+            evidence=_evidence(holders[0], "the state of the meta group", "a copy on a running node", tuple(streams)),
+            remedies=(bring_back(cluster, holders, tuple(sorted(streams))),),
+        )
+    if deleted:
+        yield _deleted_by_renaming(cluster, dict(former.values()), tuple(sorted(deleted)))
+    for name, gone in sorted(prediction.emptied.items()):
+        if name in prediction.empty_majority or name in prediction.store_changes:
+            continue  # DL002 and DL004 say more
+        yield Finding(
+            title=f"{name} had the only copy of {plural(len(gone), 'stream')}, and its disk is now empty",
+            detail=f"If {name} starts now, {_names(gone)} will be created again without data. "
+            "Restore its storage from a backup first.",
+            subject=Subject("node", name),
+            nodes=(name,),
+            evidence=_evidence(name, _place(cluster.node(name)), "the directory of the stream", gone),
+            remedies=(restore_storage(cluster, name), _start_without(name, gone)),
+        )
+    for name, renamed in sorted(prediction.renamed.items()):
+        yield Finding(
+            title=f"{name} will start with a new server_name and delete the only copy of "
+            f"{plural(len(renamed), 'stream')}",
+            detail=f"{_names(renamed)} {verb(len(renamed), 'belongs', 'belong')} to the former server_name. "
+            f"Do not start {name} before you restore that name.",
+            subject=Subject("setting", f"{name}/server_name"),
+            nodes=(name,),
+            evidence=_evidence(name, _place(cluster.node(name)), "assigned to this server name", renamed),
+            remedies=(keep_name(cluster, name),),
+        )
+
+
+def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, tuple[str, str]]:
+    """Return the peers that running servers were under another name, each with the node and its former name."""
+    found = {}
+    for node in cluster.nodes:
+        if not node.is_up:
+            continue
+        logs = node.log.value if isinstance(node.log, Seen) else ()
+        names = {name for log in logs for name in log.former_names} | {(node.directory or "").rpartition("/")[2]}
+        for name in sorted(filter(None, names)):
+            if peer_id(name) != prediction.peer(node.name):
+                found[prediction.peer_name(peer_id(name))] = node.name, name
+    return found
+
+
+def _deleted_by_renaming(cluster: Cluster, former: dict[str, str], streams: tuple[StreamKey, ...]) -> Finding:
+    nodes = tuple(sorted(former))
+    return Finding(
+        title=f"{listing(nodes)} deleted {plural(len(streams), 'stream')}, because {verb(len(nodes), 'it', 'they')} "
+        f"started with a new server_name",
+        detail=f"The meta group knows {verb(len(nodes), 'this server', 'these servers')} as "
+        f"{listing([former[node] for node in nodes])}. A server with a new name deletes its copies of all streams. "
+        f"{_names(streams)} {verb(len(streams), 'is', 'are')} only in your backups.",
+        subject=Subject("cluster", "server_name"),
+        nodes=nodes,
+        evidence=_evidence(nodes[0], "the state of the meta group", "a copy on a running node", streams),
+        remedies=(restore_named_storage(cluster, former),),
+    )
+
+
+def _start_without(name: str, streams: tuple[StreamKey, ...]) -> Remedy:
+    """Start a node whose disk is lost for good: the cluster is short of it until then."""
+    return Remedy(
+        f"Last resort, if no copy of that disk exists: Start {name}. The data of {_names(streams)} is then lost",
+        on_each((name,), PREPARED_START),
+        Risk.DESTRUCTIVE,
+    )
+
+
+def _out_of_reach(
+    cluster: Cluster, prediction: Prediction, restart_seconds: int
+) -> dict[tuple[str, ...], list[StreamKey]]:
+    """Return the streams whose whole copies are all on nodes that are down or no longer configured, by these nodes."""
+    at_home = {prediction.peer(node.name) for node in cluster.nodes}
+    # a node that is known by its address alone may be any peer
+    is_certain = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
+    down = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
+    # what is there alone is back with its node
+    returning = {
+        peer
+        for peer, name in down.items()
+        if prediction.is_restarting(name, restart_seconds) or not any(node.is_up for node in cluster.nodes)
+    }
+    renamed = {key for streams in prediction.renamed.values() for key in streams}
+    found: dict[tuple[str, ...], list[StreamKey]] = {}
+    for key, copies in prediction.copies.items():
+        is_lost = copies and all(peer in down or (is_certain and peer not in at_home) for peer in copies)
+        if is_lost and not copies <= returning and key not in renamed:
+            holders = tuple(sorted(down.get(peer) or prediction.peer_name(peer) for peer in copies))
+            found.setdefault(holders, []).append(key)
+    return found
+
+
+@check(
+    "DL004",
+    name="store-change-pending",
+    severity=Severity.CRITICAL,
+    needs=(Kind.NATS_CONFIG, Kind.JETSTREAM),
+    protects_data=True,
+)
+def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """nats.config contains another store_dir than the running server uses: the server will start empty.
+
+    What it means: at its next start the server uses the configured directory. If that is empty, the node has lost its
+    replicas. If several nodes restart this way, their empty stores outvote the others, and all streams are lost.
+
+    How it is seen: jetstream.store_dir in nats.config against config.store_dir that the server reports (JSZ).
+
+    What else it could be: --node names another directory than the server uses.
+
+    By hand: do this one node at a time: stop it, move the directory, start it, and wait until it is healthy.
+
+    Verify: `nats server request jetstream` shows the new store_dir, and every stream is current on that node.
+    """
+    yield from _gaps(cluster, Kind.NATS_CONFIG, Kind.JETSTREAM)
+    changes = Prediction(cluster).store_changes
+    if not changes:
+        return
+    names = tuple(sorted(changes))
+    places = tuple(dict.fromkeys(used for used, _ in changes.values()))
+    yield Finding(
+        title=f"{listing(names)} will start with a different store: store_dir was changed or replaced",
+        detail=f"{verb(len(names), 'Its', 'Their')} streams are in {listing(places)}, and the "
+        f"{verb(len(names), 'server', 'servers')} would not load them. "
+        f"Do not restart {listing(names)} before you move the {verb(len(places), 'directory', 'directories')}.",
+        subject=Subject("setting", "jetstream.store_dir"),
+        nodes=names,
+        evidence=tuple(
+            EvidenceEntry(name, node.nats_config.where, changes[name][0], changes[name][1])
+            for name in names
+            if (node := cluster.node(name)) is not None
+        ),
+        remedies=(move_store((name, *changes[name]) for name in names),),
+    )
+
+
+@check(
+    "JS013",
+    name="store-not-used",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE, Kind.STREAMS),
+    protects_data=True,
+)
+def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Streams are in a directory that no server uses.
+
+    What it means: the servers started with empty stores. The streams are still on the disk, but the servers do not use
+    them. New data goes to the new store.
+
+    How it is seen: the node's directory or its log shows a second directory with streams. No server has these streams,
+    or the servers have fewer messages.
+
+    What else it could be: an intentional copy of streams that were deleted since.
+
+    By hand: stop all nodes, set store_dir back to the former directory on all of them, and start them.
+
+    Verify: `nats server report jetstream` shows all streams.
+    """
+    yield from _gaps(cluster, Kind.STORE, Kind.STREAMS)
+    prediction = Prediction(cluster)
+    unused = {name: found for name, found in prediction.unused.items() if name not in prediction.store_changes}
+    if not unused:
+        return
+    names = tuple(sorted(unused))
+    streams = tuple(sorted({key for _, keys in unused.values() for key in keys}))
+    places = tuple(dict.fromkeys(store.path for store, _ in unused.values()))
+    yield Finding(
+        title=f"{plural(len(streams), 'stream')} on {listing(names)} {verb(len(streams), 'is', 'are')} in a store "
+        "that no server uses",
+        detail=f"{_names(streams)} {verb(len(streams), 'is', 'are')} still in {listing(places)}, but the servers "
+        f"started with another store_dir. Do not delete {verb(len(places), 'this directory', 'these directories')}.",
+        subject=Subject("cluster", "store_dir"),
+        nodes=names,
+        evidence=tuple(
+            entry
+            for name in names
+            for entry in _evidence(name, unused[name][0].path, "used by a server", unused[name][1])
+        )[:_MOST_EVIDENCE],
+        remedies=(
+            put_back_single_copies(cluster, {name: (store.path, keys) for name, (store, keys) in unused.items()})
+            if cluster.majority <= len(names) < cluster.size and all(_is_single(cluster, key) for key in streams)
+            else use_former_store(cluster, {name: store.path for name, (store, _) in unused.items()}),
+        ),
+    )
+
+
+def _is_single(cluster: Cluster, key: StreamKey) -> bool:
+    """Return whether the meta group has a stream with one replica."""
+    stream = cluster.stream(key.account, key.name)
+    return stream is not None and stream.config.num_replicas == 1
+
+
+@check(
+    "DL005",
+    name="mixed-restore",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE, Kind.STREAM_DIRECTORIES),
+    protects_data=True,
+    compares=True,
+)
+def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[Finding | Gap]:
+    """The stores are from different times: the newest data would be rolled back.
+
+    What it means: the newest messages or streams are only on a minority of the nodes, for example after a restore from
+    backups of different times. After the start the majority decides, and they are deleted.
+
+    How it is seen: a node has a stream that the state of the meta group on most disks does not know yet. Or the last
+    message of a stream is neither in the store nor in the Raft log of most replicas, or is more than seconds_apart
+    newer than theirs. The doctor compares the last message of up to 20 replicated streams, and only while less than a
+    majority of the servers runs.
+
+    What else it could be: copies that were made while the servers were running.
+
+    By hand: copy storage/ of the newest node to all others before the first start. If another node has newer messages
+    of some streams, or may have, start the nodes one at a time instead, from the newest store to the oldest.
+
+    Verify: the last sequence of every stream is that of the newest copy.
+    """
+    yield from _gaps(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
+    if sum(node.is_up for node in cluster.nodes) >= cluster.majority:
+        return
+    stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
+    newest: dict[str, dict[StreamKey, tuple[EvidenceEntry, ...]]] = {}
+    for name, key, evidence in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
+        # a server that runs takes part in the next election
+        if not any(node.is_up for node in cluster.nodes if node.name == name):
+            newest.setdefault(name, {})[key] = evidence
+    if not newest:
+        return
+    model = max(newest, key=lambda name: (len(newest[name]), name))
+    others = tuple(name for name in sorted(stores) if name != model)
+    streams = tuple(sorted(newest[model]))
+    yield Finding(
+        title=f"The stores are from different times: the newest data is only on {model}",
+        detail=f"Do not start the nodes yet. {listing(others)} would outvote {model}, "
+        f"and its newest messages of {_names(streams)} would be deleted.",
+        subject=Subject("cluster", "storage"),
+        nodes=(model,),
+        evidence=tuple(entry for key in streams[:_MOST_EVIDENCE] for entry in newest[model][key]),
+        remedies=(
+            copy_storage(cluster, model, others)
+            if can_replace_others(cluster, model)
+            else start_in_order(cluster, _newest_first(cluster, stores)),
+        ),
+    )
+
+
+_Newer = tuple[str, StreamKey, tuple[EvidenceEntry, ...]]
+"""A node, a stream of which it has more than a majority, and the evidence."""
+
+
+def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart: float) -> Iterator[_Newer]:
+    """Yield the streams whose last message a majority of the replicas has never received."""
+    held: dict[StreamKey, dict[str, Position]] = {}
+    for name, store in stores.items():
+        for each in store.positions:
+            held.setdefault(StreamKey(each.account, each.stream), {})[name] = each
+    for key, positions in held.items():
+        stream = cluster.stream(key.account, key.name)
+        replicas = stream.config.num_replicas if stream is not None else len(positions)
+        name, newest = max(positions.items(), key=lambda item: (item[1].last_sequence, item[1].written_at))
+        # where acknowledgements remove messages, the last one on a disk need not be the last one that arrived
+        is_kept = stream is not None and stream.config.shown.get("retention", "limits").strip('"') == "limits"
+        lacking = [each for each in positions.values() if _lacks(each, newest, seconds_apart, is_kept=is_kept)]
+        if 2 * len(lacking) > replicas > 1:
+            expected = f"{key.name} up to {newest.last_sequence}"
+            ends = sorted((other, each.last_sequence) for other, each in positions.items())
+            yield name, key, tuple(EvidenceEntry(at, stores[at].path, expected, f"up to {last}") for at, last in ends)
+
+
+def _lacks(copy: Position, newest: Position, seconds_apart: float, *, is_kept: bool) -> bool:
+    """Return whether a replica has the newest message neither in its store nor in its Raft log."""
+    if copy.last_sequence >= newest.last_sequence:
+        return False
+    is_older = copy.last_sequence > 0 and newest.written_at - copy.written_at > seconds_apart
+    return is_older or (is_kept and copy.logged_at is not None and copy.logged_at < newest.written_at - _CLOCKS)
+
+
+def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_Newer]:
+    """Yield the streams that were created after the state of the meta group that a majority has."""
+    metas = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
+    ranked = sorted(metas, key=lambda name: -metas[name].index)
+    if not ranked or len({each.system_account for each in metas.values()}) > 1:
+        return
+    first, needed = ranked[0], metas[ranked[0]].size // 2 + 1
+    if len(ranked) < needed or (agreed := metas[ranked[needed - 1]]).assignments is None:
+        return
+    later = {StreamKey(each.account, each.stream) for each in metas[first].assignments or ()}
+    later -= {StreamKey(each.account, each.stream) for each in agreed.assignments}
+    for name in ranked[: needed - 1]:
+        # a server creates the directory only after a majority has stored the assignment
+        for key in later & held_streams_of(cluster, name):
+            yield (
+                name,
+                key,
+                tuple(
+                    EvidenceEntry(other, stores[other].path, f"{key.name} is known, as on {name}", "not known yet")
+                    for other in ranked[needed - 1 :]
+                ),
+            )
+
+
+@check("DL006", name="streams-deleted", severity=Severity.ERROR, needs=(Kind.LOG,), protects_data=True)
+def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A server deleted streams or consumers that a new meta group did not know.
+
+    What it means: the node started with streams on its disk, but without their meta group. 30 seconds later the server
+    deleted them. See DL001 for the causes.
+
+    How it is seen: 'Detected orphaned stream' in the node's log, after 'JetStream cluster bootstrapping' or after the
+    server ran alone. From 2.15 on, a server can delete a stream without that line. So a stream also counts if the log
+    shows that it was created while the node ran alone, and the node no longer has it. Streams that exist again are not
+    reported, nor are those that were deleted on purpose while a node was down.
+
+    What else it could be: a test installation that was set up again over old directories.
+
+    By hand: look for a copy: a backup, a snapshot of the disk, or the storage/ of a node that has not started since.
+
+    Verify: the streams are restored, and `nats stream ls -a` lists them.
+    """
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    existing = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
+    deleted = {
+        name: events
+        for name, seen in sorted(logs.items())
+        if (
+            events := [
+                event
+                for log in seen.value
+                for event in _deletions(cluster.node(name), log)
+                if StreamKey(*_split(event.about)) not in existing
+            ]
+        )
+    }
+    if not deleted:
+        return
+    every = {event.about for events in deleted.values() for event in events}
+    consumers = sum(about.count(" > ") > 1 for about in every)
+    counts = (plural(len(every) - consumers, "stream"), plural(consumers, "durable consumer"))
+    what = " and ".join(text for text in counts if not text.startswith("0 "))
+    yield Finding(
+        title=f"{listing(deleted)} deleted {what} that the new meta group did not know",
+        detail=f"{_names(tuple(sorted(StreamKey(*_split(about)) for about in every)))} "
+        f"{verb(len(every), 'is', 'are')} lost there. Look for a copy before you create anything again. It can be in a "
+        "backup, in a disk snapshot, or on a node that has not started since.",
+        subject=Subject("cluster", "deleted streams"),
+        nodes=tuple(deleted),
+        evidence=tuple(
+            EvidenceEntry(name, event.where, "the stream is kept", event.text)
+            for name, events in deleted.items()
+            for event in events
+        )[:_MOST_EVIDENCE],
+        remedies=(_find_copies(cluster, {_split(about)[0] for about in every}),),
+    )
+
+
+def _deletions(node: Node | None, log: Log) -> Iterator[LogEvent]:
+    """Yield the streams that a log reports as deleted, and those that are deleted unless the node still has them."""
+    logged = {
+        each.about: each for each in log.events if each.kind is LogKind.STREAM_DELETED and each.peer == NEW_META_GROUP
+    }
+    yield from logged.values()
+    if node is not None and isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None:
+        yield from (each for each in log.made_alone if each.about not in logged)
+
+
+def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:
+    """Look for other directories of these accounts' streams: it reads only."""
+    return Remedy(
+        "Find other copies of the streams on each node, such as a backup or an older store",
+        on_each(
+            (node.name for node in cluster.nodes),
+            *(
+                Command(("sudo", "find", "/", "-type", "d", "-path", f"*/{account}/streams/*", "-prune"))
+                for account in sorted(accounts)[:_MOST_ACCOUNTS]
+            ),
+        ),
+    )
+
+
+@check(
+    "DL007",
+    name="runs-alone",
+    severity=Severity.CRITICAL,
+    needs=(Kind.JETSTREAM, Kind.STREAM_DIRECTORIES),
+    explained_by=(Because("DL001", Same.NODES),),
+    protects_data=True,
+)
+def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node of a cluster runs without its cluster: it does not serve its replicated streams.
+
+    What it means: a server without a cluster block does not load streams with several replicas (error 10074). They are
+    still on its disk. Streams that clients create now are unknown to the meta group. The server deletes them within 30
+    seconds after it has joined the cluster again.
+
+    How it is seen: the server reports no meta group, and its store has streams with several replicas that it does not
+    list.
+
+    What else it could be: a cluster was reduced to one node before all streams were scaled to 1 replica. The repair is
+    the same: start the cluster again, and scale them.
+
+    By hand: restore the cluster block of the node. Run the doctor before you restart it: DL001 then names the
+    streams that were created meanwhile, and has the steps that keep them.
+
+    Verify: `nats server report jetstream` lists the node, and `nats stream ls -a` lists all streams.
+    """
+    yield from _gaps(cluster, Kind.JETSTREAM, Kind.STREAM_DIRECTORIES)
+    for node in cluster.nodes:
+        server, directories = node.jetstream, node.stream_directories
+        if isinstance(server, Missing) or isinstance(directories, Missing) or server.lacking is not None:
+            continue
+        if not server.value.enabled or server.value.meta is not None or will_be_clustered(node, cluster):
+            continue
+        served = {StreamKey(each.account, each.config.name) for each in server.value.streams}
+        replicated = (each for each in directories.value if each.config is not None and each.config.num_replicas > 1)
+        idle = tuple(sorted({StreamKey(each.account, each.name) for each in replicated} - served))
+        if idle:
+            yield Finding(
+                title=f"{node.name} runs without its cluster, and does not serve "
+                f"{plural(len(idle), 'replicated stream')}",
+                detail=f"{_names(idle)} {verb(len(idle), 'is', 'are')} still on its disk. Do not create streams on "
+                f"{node.name}: the server deletes them within 30 s after it joins the cluster again.",
+                subject=Subject("node", node.name),
+                nodes=(node.name,),
+                evidence=_evidence(node.name, directories.where, "served by the cluster", idle),
+                remedies=(rejoin(node),),
+            )
+
+
+def _gaps(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:
+    """Yield what a rule needs and was not seen, of every node."""
+    for kind in kinds:
+        for node in cluster.nodes:
+            evidence: Evidence[object] = getattr(node, kind.value)
+            if isinstance(evidence, Missing) and not evidence.is_absence:
+                yield Gap(node.name, evidence)
+
+
+def _split(about: str) -> tuple[str, str]:
+    account, _, stream = about.partition(" > ")
+    return account, stream
+
+
+def _names(streams: tuple[StreamKey, ...]) -> str:
+    return listing(dict.fromkeys(each.name for each in streams), most=5)
+
+
+def _evidence(node: str, where: str, expected: str, streams: tuple[StreamKey, ...]) -> tuple[EvidenceEntry, ...]:
+    return tuple(
+        EvidenceEntry(node, where, expected, f"{each.name} of account {each.account}")
+        for each in sorted(streams)[:_MOST_EVIDENCE]
+    )
+
+
+def _place(node: Node | None) -> str:
+    return node.store.where if node is not None else ""

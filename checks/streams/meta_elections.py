@@ -1,0 +1,104 @@
+"""A meta group that elects leaders again and again."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogEvent,
+    LogKind,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.clocks import last_start
+from ..common.ongoing_complaints import recent_events
+from ..common.wording import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, minute_words
+from ..remedies.commands import LIST_SERVERS
+
+
+@check(
+    "JS019",
+    name="meta-leader-unstable",
+    severity=Severity.WARNING,
+    needs=(Kind.LOG,),
+    explained_by=(
+        Because("QU001", Same.CLUSTER),
+        *DIVIDED,
+        *LESS_REDUNDANT,
+        *SLOW_SERVER,
+        *(Because(code, Same.CLUSTER) for code in ("RT010", "SV008", "RT001", "RT004", "RT006", "JS006", "JS017")),
+    ),
+)
+def meta_leader_unstable(
+    cluster: Cluster, *, least_elections: float = 6, lasts_seconds: float = 300, recent_seconds: float = 1800
+) -> Iterator[Finding | Gap]:
+    """The meta group elects a new leader repeatedly.
+
+    What it means: during each election, streams cannot be created or changed. A leader is replaced if the others do not
+    receive its heartbeats for some seconds, so the streams of that node are affected too.
+
+    How it is seen: the log of a node contains 'new metadata leader' at least least_elections times over lasts_seconds
+    or longer, with less than an hour between them, and the last time within recent_seconds. One election for each start
+    of a server is not counted.
+
+    What else it could be: an administrator moves the leader, as before an upgrade.
+
+    By hand: look for the node that was the leader before each election, and check its processor, disk and network.
+
+    Verify: the log contains no further 'new metadata leader'.
+    """
+    logs, gaps = known(cluster, lambda node: node.log)
+    yield from gaps
+    found = {
+        node: event
+        for node, event in recent_events(cluster, logs, LogKind.META_LEADER, recent_seconds)
+        if event.lasted is not None
+        and event.lasted >= lasts_seconds
+        and event.count - _starts(cluster, event) >= least_elections
+    }
+    if found:
+        most = max(found.values(), key=lambda each: each.count)
+        yield Finding(
+            title=f"The meta group elected {most.count} leaders in {minute_words(most.lasted or 0.0)}",
+            detail="The leader does not respond in time. During each election, streams cannot be created or changed.",
+            subject=Subject("cluster", "meta leader"),
+            nodes=tuple(found),
+            evidence=tuple(
+                EvidenceEntry(node, event.where, "a leader that stays", event.text) for node, event in found.items()
+            ),
+            remedies=(
+                Remedy(
+                    "Find out which node was the leader before each election, and check its load and its network",
+                    (
+                        LIST_SERVERS,
+                        Command(
+                            ("sudo", "journalctl", "-u", "symphony", "--no-pager"),
+                            next(iter(found)),
+                            pipe=("grep", "metadata leader"),
+                        ),
+                    ),
+                ),
+            ),
+        )
+
+
+def _starts(cluster: Cluster, event: LogEvent) -> int:
+    """Count the starts of servers since the first of these elections: each can cause one."""
+    first = event.first_at or 0.0
+    logs = {node.name: node.log.value for node in cluster.nodes if isinstance(node.log, Seen)}
+    return sum(
+        max([last_start(node) >= first, *(sum(at >= first for at in log.starts) for log in logs.get(node.name, ()))])
+        for node in cluster.nodes
+    )

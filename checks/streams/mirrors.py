@@ -1,0 +1,261 @@
+"""Mirrors and sources: whether they hear their origin, and keep up with it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from msgspec import Struct
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Server,
+    Severity,
+    Stream,
+    StreamState,
+    Subject,
+    UpstreamState,
+    check,
+    known,
+)
+
+from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
+from ..common.wording import DIVIDED, LESS_REDUNDANT, account_words, by_server_name, plural
+from ..remedies.commands import nats, restart
+
+_CLOCKS = 1.0
+"""Seconds by which the times of two servers can differ."""
+
+
+class _Fault(Struct, frozen=True):
+    """What is wrong with one mirror or source."""
+
+    text: str
+    catching_up: bool = False
+    is_lag: bool = False
+    """the origin was heard, and has messages that are not here yet"""
+
+
+@check(
+    "JS008",
+    name="mirror-unhealthy",
+    severity=Severity.WARNING,
+    transient=True,
+    needs=(Kind.JETSTREAM, Kind.SERVER),
+    explained_by=(
+        Because("QU001", Same.CLUSTER),
+        *DIVIDED,
+        *LESS_REDUNDANT,
+        Because("JS006", Same.CLUSTER),
+        Because("JS004", Same.CLUSTER),
+        Because("JS005", Same.CLUSTER),
+        Because("AC011", Same.ACCOUNT),
+        Because("AC011", Same.CLUSTER, severity=Severity.ERROR),
+        Because("RT006", Same.CLUSTER),
+        Because("RT001", Same.CLUSTER),
+        Because("RT004", Same.CLUSTER),
+        Because("CF002", Same.CLUSTER),
+        Because("CF003", Same.NODES),
+        Because("CF004", Same.NODES),
+        Because("AC001", Same.NODES | Same.ACCOUNT),
+        Because("AC003", Same.NODES | Same.ACCOUNT),
+        Because("JS007", Same.CLUSTER),
+        # a clock that is set forward makes every silence as long
+        Because("SV002", Same.NODES),
+    ),
+)
+def mirror_unhealthy(
+    cluster: Cluster, *, most_lag: int = 1000, most_silent_seconds: float = 60.0, young_seconds: float = 45.0
+) -> Iterator[Finding | Gap]:
+    """A mirror or a stream with sources is disconnected from its origin, reports an error, or is behind.
+
+    What it means: readers get outdated data or none. A user's view of roles and shares is such a mirror of the buckets
+    in the Symphony account.
+
+    How it is seen: the stream's leader reports (JSZ) an error, a lag above most_lag messages, or no contact with the
+    origin for most_silent_seconds. If there was never any contact, the stream, its leader and its server must be older
+    than young_seconds. Messages that are older than the origin show that the origin was deleted and created again.
+
+    What else it could be: a new mirror, or a recent restart of its server or origin. A mirror needs up to 40 s to
+    reconnect. With --samples 2, a mirror that is catching up is info.
+
+    By hand: check that the origin exists and has a leader, and that the account still imports it. The mirror then
+    recovers automatically. You can delete a mirror in memory; Symphony creates it again.
+
+    Verify: `nats stream info STREAM` as that user shows the mirror's lag and its last contact.
+    """
+    _, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    servers, gaps = known(cluster, lambda node: node.server)
+    yield from gaps
+    nodes = by_server_name(cluster)
+    states = states_before(cluster)
+    existing = _existing(cluster)
+    for stream in cluster.streams:
+        state = stream.state
+        # the leader alone follows the origin: of what the others say nothing is true
+        if state is None or not stream.by_leader or state.leader not in nodes:
+            continue
+        node = nodes[state.leader].name
+        started = servers[node].value if node in servers else None
+        young = cluster.observed_at - _since(started, state) < young_seconds
+        then = states.get((stream.account, stream.name))
+        faults: dict[str, _Fault] = {}
+        for upstream in state.upstreams:
+            fault = _fault(upstream, most_silent_seconds, young=young)
+            if fault is None and upstream.lag > most_lag and not young:
+                fault = _lagging(upstream, upstream_before(then, upstream), seconds_between(cluster))
+            if fault is not None:
+                faults[upstream.name] = fault
+        if faults:
+            is_gone = not any(fault.is_lag for fault in faults.values()) and _is_gone(stream, faults, existing)
+            yield _finding(cluster, stream, node, faults, is_gone=is_gone)
+        elif (origin := _replaced_origin(cluster, stream, state)) is not None:
+            yield _outlived(cluster, stream, node, origin)
+
+
+def _replaced_origin(cluster: Cluster, stream: Stream, mirror: StreamState) -> Stream | None:
+    """Return the origin of a mirror where that was deleted and created again: the mirror has the former messages.
+
+    It waits for the sequence after its last one, and reports no lag.
+    """
+    if stream.config.mirror is None or not mirror.messages or not mirror.first_at:
+        return None
+    accounts = (stream.account, cluster.symphony_account)
+    found = (cluster.stream(each, stream.config.mirror) for each in accounts if each is not None)
+    origin = next((each for each in found if each is not None and each.config.mirror is None), None)
+    if origin is None or origin.state is None or not origin.by_leader:
+        return None
+    created, first = origin.state.created_at - _CLOCKS, origin.state.first_at
+    # an origin that was restored from a backup has older messages itself
+    return origin if mirror.first_at < created and not 0 < first < created else None
+
+
+def _outlived(cluster: Cluster, stream: Stream, node: str, origin: Stream) -> Finding:
+    account = account_words(cluster, stream.account)
+    is_in_memory = not stream.config.is_file
+    return Finding(
+        title=f"Stream {stream.name} of {account} mirrors messages of a deleted stream",
+        detail=f"{origin.name} was deleted and created again, but the mirror still has the old messages.",
+        subject=Subject("stream", stream.name, stream.account),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, "JSZ", f"no message older than {origin.name}", "older messages, but no lag"),),
+        remedies=(
+            restart((node,), "the mirror is in memory and is copied again")
+            if is_in_memory
+            else Remedy(
+                f"Delete the mirror and create it again, with credentials of account {account}",
+                (nats("stream", "info", name=stream.name),),
+            ),
+        ),
+    )
+
+
+def _without_origin(cluster: Cluster, stream: Stream, node: str, origin: str) -> Finding:
+    account = account_words(cluster, stream.account)
+    return Finding(
+        title=f"{stream.name} of {account} mirrors {origin}, which does not exist",
+        detail="It receives no new messages.",
+        subject=Subject("stream", stream.name, stream.account),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, "JSZ", f"a stream {origin}", "no server lists it"),),
+        remedies=(
+            Remedy(
+                f"Create {origin} or restore it from a backup. If it was deleted on purpose, delete {stream.name} as "
+                f"well, with credentials of account {account}",
+                (nats("stream", "info", name=stream.name),),
+            ),
+            # with messages it is the last copy
+            *((_delete_empty(stream, origin, account),) if stream.state and not stream.state.messages else ()),
+        ),
+        decision=f"Decide whether to restore {origin} or to delete its mirror",
+        is_independent=True,
+    )
+
+
+def _delete_empty(stream: Stream, origin: str, account: str) -> Remedy:
+    return Remedy(
+        f"If {origin} is no longer needed, delete its empty mirror, with credentials of account {account}",
+        (nats("stream", "rm", name=stream.name, options=("-f",)),),
+        Risk.DESTRUCTIVE,
+    )
+
+
+def _since(server: Server | None, state: StreamState) -> float:
+    """Return when the mirror began to look for its origin: each new leader does so anew."""
+    return max(state.created_at, state.led_since, server.started_at if server is not None else 0.0)
+
+
+def _fault(upstream: UpstreamState, most_silent: float, *, young: bool) -> _Fault | None:
+    if upstream.error:
+        return _Fault(f"error: {upstream.error}")
+    if upstream.active < 0:
+        return None if young else _Fault("never connected")
+    return _Fault(f"no contact for {upstream.active:.0f} s") if upstream.active > most_silent else None
+
+
+def _lagging(upstream: UpstreamState, before: UpstreamState | None, seconds: float) -> _Fault:
+    lag = before.lag if before is not None else None
+    text = f"{plural(upstream.lag, 'message')} behind{trend(lag, upstream.lag, seconds)}"
+    return _Fault(text, catching_up=is_catching_up(lag, upstream.lag), is_lag=True)
+
+
+def _existing(cluster: Cluster) -> Mapping[str, frozenset[str]] | None:
+    """Return the accounts that have a stream of each name; ``None`` without a complete list of every server."""
+    if not all(
+        isinstance(node.jetstream, Seen) and node.jetstream.lacking is None and node.jetstream.value.enabled
+        for node in cluster.nodes
+    ):
+        return None
+    found: dict[str, set[str]] = {}
+    for stream in cluster.streams:
+        found.setdefault(stream.name, set()).add(stream.account)
+    return {name: frozenset(accounts) for name, accounts in found.items()}
+
+
+def _is_gone(stream: Stream, names: Iterable[str], existing: Mapping[str, frozenset[str]] | None) -> bool:
+    """Return whether none of these origins of a stream exists.
+
+    An external origin can be in any account, and with the API prefix of a JetStream domain in another cluster.
+    """
+    external = [value for path, value in stream.config.settings if path.endswith("external.api")]
+    if existing is None or any(value.strip('"').startswith("$JS.") for value in external):
+        return False
+    return not any(
+        existing.get(name) if external else stream.account in existing.get(name, frozenset()) for name in names
+    )
+
+
+def _finding(cluster: Cluster, stream: Stream, node: str, faults: dict[str, _Fault], *, is_gone: bool) -> Finding:
+    kind = "mirror" if stream.config.mirror is not None else "source"
+    first = next(iter(faults))
+    if is_gone and stream.config.mirror is not None:
+        return _without_origin(cluster, stream, node, first)
+    return Finding(
+        title=f"Stream {stream.name} of {account_words(cluster, stream.account)} is out of sync with {first}: "
+        f"{faults[first].text}",
+        detail="Clients read outdated data from it, or none.",
+        subject=Subject("stream", stream.name, stream.account),
+        nodes=(node,),
+        evidence=tuple(
+            EvidenceEntry(node, f"JSZ, {kind} {name}", "connected, no error, no lag", fault.text)
+            for name, fault in sorted(faults.items())
+        ),
+        remedies=(
+            Remedy(
+                f"Check the stream and its origin, with credentials of account "
+                f"{account_words(cluster, stream.account)} and of the origin's account",
+                (nats("stream", "info", name=stream.name), nats("stream", "info", name=first)),
+            ),
+        ),
+        severity=Severity.INFO if all(fault.catching_up for fault in faults.values()) else None,
+        is_independent=is_gone,
+    )

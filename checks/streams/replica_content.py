@@ -1,0 +1,156 @@
+"""Replicas compared by content: copies of a stream that will not become the same."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Copies,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Node,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Severity,
+    Stream,
+    Subject,
+    Vote,
+    check,
+    known,
+    quorum_of,
+)
+
+from ..common.wording import DIVIDED, account_words, listing, verb
+from ..remedies.commands import nats, option
+from ..remedies.procedures import fetch_again, refill, replicas_of
+
+_MOST_EVIDENCE = 50
+"""Streams that a finding names in its evidence."""
+
+_MOST_REMEDIES = 5
+"""Streams that a finding has a remedy of their own for: the next report has the next ones."""
+
+
+@check(
+    "JS016",
+    name="replica-diverged",
+    severity=Severity.ERROR,
+    needs=(Kind.JETSTREAM, Kind.HEALTH),
+    explained_by=(*DIVIDED, *(Because(code, Same.CLUSTER) for code in ("DL002", "DL005", "JS006"))),
+    compares=True,
+)
+def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The replicas of a stream have different messages, and do not synchronise.
+
+    What it means: clients read different data, depending on the server. When a server restarts, the leader's copy can
+    replace its own: the messages that the leader lacks are then deleted. This happens after a disk lost a part of a
+    file, after some nodes were restored from a backup, or when a node comes back that had run alone.
+
+    How it is seen: sequences, number of messages, gaps (num_deleted) and time of the last message on each server (JSZ).
+    Two healthy servers differ while nothing is written, by --samples 2 or because the last message is 20 s old. Or
+    a copy has removed more messages than another one that is at least as far, which also shows while clients write.
+    Or a copy is longer than the leader's and its last message is older. The finding names the copy that lacks messages,
+    also if it is the leader's. If each copy has messages of its own, it names the minority.
+
+    What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
+    have missed a deletion. Those messages then come back with the repair.
+
+    By hand: let a node with all messages lead. Stop the other node, move its copy and its Raft logs aside, and start
+    it. Reapplying the configuration or restarting the node does not help. If each copy has messages of its own, decide
+    first which one stays.
+
+    Verify: `nats stream info STREAM` shows every replica current, and `symphony-doctor run` shows no JS016.
+    """
+    _, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    _, gaps = known(cluster, lambda node: node.health)
+    yield from gaps
+    copies = Copies(cluster)
+    for node in cluster.nodes:
+        votes = [vote for vote in copies.votes if any(copy.node == node.name for copy in vote.odd)]
+        if votes:
+            yield _finding(cluster, copies, node, votes)
+
+
+def _finding(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> Finding:
+    names = dict.fromkeys(vote.stream.name for vote in votes)
+    kept = tuple(sorted({copy.node for vote in votes for copy in vote.kept}))
+    streams = f"{verb(len(votes), 'Stream', 'Streams')} {listing(names)}"
+    leads = any(vote.leader == node.name for vote in votes)
+    contested = dict.fromkeys(vote.stream.name for vote in votes if vote.is_contested)
+    if contested:
+        most = "most other nodes" if all(len(vote.kept) > len(vote.odd) for vote in votes) else listing(kept)
+        others = "the leader" if all(vote.is_leader_kept for vote in votes) else most
+        title = f"{streams} {verb(len(votes), 'has', 'have')} different messages on {node.name} than on {others}"
+    else:
+        title = f"{streams} {verb(len(votes), 'lacks', 'lack')} messages on {node.name}"
+    leaders = dict.fromkeys(vote.leader for vote in votes)
+    needed = leaders if all(vote.is_leader_kept for vote in votes) else kept
+    return Finding(
+        title=title,
+        detail=f"Do not restart {listing(needed)}. "
+        + (
+            f"{node.name} is the leader, and would replace the messages of the other nodes."
+            if leads
+            else f"The replica on {node.name} could become the leader, and messages that it lacks would be deleted."
+        ),
+        subject=Subject("node", node.name),
+        nodes=(node.name,),
+        evidence=tuple(
+            EvidenceEntry(node.name, "JSZ", f"{vote.stream.name} with {other.numbers}, as on {other.node}", own.numbers)
+            for vote in votes[:_MOST_EVIDENCE]
+            for own in vote.odd
+            if own.node == node.name
+            for other in vote.kept
+        ),
+        remedies=_remedies(cluster, copies, node, votes),
+        decision=f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
+        if contested
+        else "",
+    )
+
+
+def _remedies(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> tuple[Remedy, ...]:
+    """Choose the next step. A new replica gets its messages from the leader, so a copy that stays must lead first."""
+    # where the node leads and alone differs, its stop is enough for that
+    misled = [vote for vote in votes if not vote.is_leader_kept and len(vote.odd) > 1]
+    if not misled and _can_fetch(cluster, node):
+        own = {(vote.stream.account, vote.stream.name) for vote in votes}
+        cost = copies.cost((replicas_of(cluster, node),))
+        if all((each.stream.account, each.stream.name) in own for each in cost.conflicts):
+            return (fetch_again(cluster, node, [vote.stream for vote in votes]),)
+    misled = [vote for vote in votes if not vote.is_leader_kept]
+    if misled:
+        return tuple(
+            _lead(cluster, vote.stream, whole)
+            for vote in misled[:_MOST_REMEDIES]
+            if (whole := next((cluster.node(copy.node) for copy in vote.kept if copy.is_current), None)) is not None
+        )
+    # with its Raft logs the node would give up the best copy of another stream
+    return tuple(refill(cluster, vote.stream) for vote in votes[:_MOST_REMEDIES] if _can_fetch(cluster, node))
+
+
+def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:
+    """Let a node lead. The next step waits for the next report: servers before 2.11 elect any replica."""
+    options = (*option("--preferred", node.peer_name), "-f")
+    return Remedy(
+        f"Make {node.name} the leader of {stream.name}, with credentials of account "
+        f"{account_words(cluster, stream.account)}. Do not restart a node. Then run symphony-doctor again",
+        (replace(nats("stream", "cluster", "step-down", name=stream.name, options=options), account=stream.account),),
+        Risk.DISRUPTIVE,
+        "stream.move-leader",
+        (("account", stream.account), ("leader", node.peer_name), ("stream", stream.name)),
+    )
+
+
+def _can_fetch(cluster: Cluster, node: Node) -> bool:
+    """Return whether the other nodes have a quorum without this one."""
+    quorum = quorum_of(cluster)
+    others = [each for each in cluster.nodes if each.name in quorum.members and each.is_up and each is not node]
+    return len(others) >= quorum.needed and isinstance(node.system_account, Seen)

@@ -1,0 +1,211 @@
+"""Replicas of streams: each of them there, heard, and keeping up."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache, partial
+
+from msgspec import Struct
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterable,
+    Iterator,
+    JetStream,
+    Kind,
+    Mapping,
+    Prediction,
+    Remedy,
+    Replica,
+    Same,
+    Seen,
+    Severity,
+    Stream,
+    check,
+    known,
+    peer_id,
+    reported_accounts,
+)
+
+from ..common.clocks import is_young
+from ..common.samples import is_catching_up, replica_before, seconds_between, states_before, trend
+from ..common.streams import STORED, YOUNG, subject_of
+from ..common.wording import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, by_server_name, listing, plural, verb
+from ..remedies.commands import nats, restart
+from ..remedies.procedures import refill
+from ..remedies.scaling import resubmit
+from ..remedies.starting import bring_up
+
+_SILENT = 10.0
+"""Seconds after which a leader counts a replica as not heard (raft.go: lost quorum interval)."""
+
+
+class _Fault(Struct, frozen=True):
+    """What is wrong with one replica."""
+
+    text: str
+    absent: bool = False
+    catching_up: bool = False
+
+
+@check(
+    "JS003",
+    name="replica-unhealthy",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.JETSTREAM,),
+    explained_by=(
+        *AT_RISK,
+        *DOWN,
+        Because("CF002", Same.NODES),
+        *STORE_OUTDATED,
+        *ISOLATED,
+        Because("RT006", Same.NODES),
+        *STORED,
+        Because("JS016", Same.NODES),
+        Because("JS007", Same.NODES),
+        Because("RT003", Same.NODES),
+        Because("CF003", Same.NODES),
+        # of two servers with one name, the name that the other one had is missed as a replica
+        Because("RT004", Same.CLUSTER),
+        # without a meta leader nobody hears of the replicas that others have
+        Because("JS006", Same.CLUSTER),
+    ),
+)
+def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Finding | Gap]:
+    """A replica of a stream is offline, unreachable, far behind or missing.
+
+    What it means: the stream has fewer working copies than configured.
+
+    How it is seen: only the stream's leader knows the state of its replicas. It reports a replica as offline, as
+    unreachable for 10 s, or as more than most_lag operations behind. Or a server that should have a replica does not
+    list the stream (JSZ).
+
+    What else it could be: a restarted server that is catching up. With --samples 2, the doctor recognizes this and
+    reports a warning. Use --wait to check again later.
+
+    By hand: if the server is up but the replica is missing, reapply the unchanged stream configuration. The server then
+    creates the replica without a restart.
+
+    Verify: `nats stream info STREAM` shows every replica current.
+    """
+    values, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    nodes = by_server_name(cluster)
+    peers = {peer_id(name): node for name, node in nodes.items()}
+    told = {node: reported_accounts(seen) for node, seen in values.items()}
+    states, seconds = states_before(cluster), seconds_between(cluster)
+    prediction = Prediction(cluster)
+    listed = _streams_by_node(values)
+    start = cache(partial(bring_up, cluster))
+    for stream in cluster.streams:
+        state = stream.state
+        if state is None or not stream.by_leader:
+            continue
+        young = cluster.observed_at - state.created_at < YOUNG
+        elected = state.led_since > 0.0 and abs(cluster.observed_at - state.led_since) < YOUNG
+        before = states.get((stream.account, stream.name))
+        faults: dict[str, _Fault] = {}
+        for replica in state.replicas:
+            node = nodes.get(replica.name) if replica.has_name else peers.get(replica.peer)
+            fault = _replica_fault(replica, most_lag, replica_before(before, replica), seconds)
+            if fault is not None and replica.active == 0 and not replica.offline:
+                started = node is not None and is_young(cluster, node.name, _SILENT)
+                if elected or started:
+                    fault = None  # its leader leads since a moment, or it is there since one: nothing was heard yet
+            if node is not None and node.name in told and node.name not in stream.listed_by and not young:
+                accounts = told[node.name]
+                # the answer of its server may have broken off before that account
+                is_told = accounts is None or stream.account in accounts
+                if is_told and (stream.account, stream.name) not in listed(node.name):
+                    fault = _Fault("assigned but missing on the server", absent=True)
+            if fault is not None:
+                faults[node.name if node is not None else replica.label] = fault
+        if faults:
+            bad = tuple(sorted(faults))
+            diverged = {
+                nodes[name].name for name in prediction.diverged if name in nodes and _follows(values.values(), name)
+            }
+            absent = any(fault.absent for fault in faults.values())
+            recovers = all(fault.catching_up for fault in faults.values())
+            yield Finding(
+                title=f"{verb(len(bad), 'The replica', 'The replicas')} of stream {stream.name} on {listing(bad)} "
+                f"{verb(len(bad), 'is', 'are')} {'catching up' if recovers else 'not healthy'}",
+                detail=(
+                    f"{len(faults)} of {plural(len(state.replicas) + 1, 'replica')} "
+                    f"{verb(len(faults), 'is', 'are')} missing, unreachable or out of sync. "
+                    f"The leader is {state.leader}."
+                ),
+                subject=subject_of(stream),
+                nodes=bad,
+                evidence=tuple(
+                    EvidenceEntry(state.leader, f"JSZ, replica on {name}", "current", fault.text)
+                    for name, fault in sorted(faults.items())
+                ),
+                remedies=(refill(cluster, stream),)
+                if diverged.intersection(bad)
+                else _replica_remedies(cluster, stream, bad, start, absent=absent),
+                severity=Severity.WARNING if recovers else None,
+            )
+
+
+def _streams_by_node(values: Mapping[str, Seen[JetStream]]) -> Callable[[str], frozenset[tuple[str, str]]]:
+    """Return a function that gives the streams which a node's server lists: only few nodes are asked about."""
+
+    @cache
+    def listed(node: str) -> frozenset[tuple[str, str]]:
+        return frozenset((each.account, each.config.name) for each in values[node].value.streams)
+
+    return listed
+
+
+def _follows(servers: Iterable[Seen[JetStream]], name: str) -> bool:
+    """Return whether the meta leader hears a server: only then it takes part in changes of streams."""
+    metas = [seen.value.meta for seen in servers if seen.value.meta is not None]
+    leading = [meta for meta in metas if meta.leader not in {replica.name for replica in meta.replicas}]
+    return any(meta.leader == name for meta in leading) or any(
+        replica.name == name and replica.current for meta in leading for replica in meta.replicas
+    )
+
+
+def _replica_fault(replica: Replica, most_lag: int, before: Replica | None, seconds: float) -> _Fault | None:
+    if replica.offline:
+        return _Fault("offline")
+    if replica.current:
+        return None
+    if replica.active > _SILENT:
+        return _Fault(f"unreachable for {replica.active:.0f} s")
+    if replica.active == 0:
+        return _Fault(f"never connected, {plural(replica.lag, 'operation')} behind")
+    if replica.lag <= most_lag:
+        return None
+    lag_before = before.lag if before is not None else None
+    return _Fault(
+        f"{replica.lag:,} operations behind{trend(lag_before, replica.lag, seconds)}",
+        catching_up=is_catching_up(lag_before, replica.lag),
+    )
+
+
+def _replica_remedies(
+    cluster: Cluster,
+    stream: Stream,
+    nodes: tuple[str, ...],
+    start: Callable[[tuple[str, ...]], tuple[Remedy, ...]],
+    *,
+    absent: bool,
+) -> tuple[Remedy, ...]:
+    down = tuple(name for name in nodes if (node := cluster.node(name)) is not None and node.is_down)
+    if down:
+        return start(down)
+    again = resubmit(cluster, stream)
+    look = Remedy("Check whether the replica catches up", (nats("stream", "info", name=stream.name),))
+    known = [name for name in nodes if cluster.node(name) is not None]
+    # its configuration is there already: to reapply it does nothing
+    return (
+        (again,)
+        if absent
+        else (look, *((restart(known, "do this if the replica does not catch up"),) if known else ()))
+    )

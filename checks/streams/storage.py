@@ -1,0 +1,268 @@
+"""Room to store: JetStream's limits, the limits of streams, the disk itself."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    Disk,
+    EvidenceEntry,
+    FatalReason,
+    Finding,
+    Gap,
+    Iterator,
+    JetStream,
+    Kind,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    Stream,
+    StreamState,
+    Subject,
+    check,
+    known,
+    on_each,
+    path_argument,
+    size_words,
+)
+
+from ..common.streams import largest_reservations, limit_of
+from ..common.wording import account_words, plural
+from ..remedies.commands import REPORT_JETSTREAM, edit, nats, push_commands
+from ..remedies.scaling import edit_stream
+from ..remedies.starting import fatal_line
+
+
+@check(
+    "JS009",
+    name="storage-nearly-full",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM, Kind.STORE, Kind.ACCOUNT_CLAIMS),
+    explained_by=(Because("CF003", Same.NODES),),
+)
+def storage_nearly_full(
+    cluster: Cluster,
+    *,
+    most_percent: float = 90.0,
+    full_percent: float = 97.0,
+    least_free_bytes: int = 20 * 2**30,
+    least_free_files: int = 10_000,
+) -> Iterator[Finding | Gap]:
+    """A JetStream limit, an account limit, a stream limit or the disk is nearly reached.
+
+    What it means: at its limit JetStream refuses new data ('insufficient resources', err_code 10023; of an account
+    'resource limits exceeded for account', 10002), and a bucket refuses new keys. A server with a full disk disables
+    JetStream, and does not count toward the quorum until it restarts.
+
+    How it is seen: the doctor compares the stored and reserved sizes with the limits for memory and disk (JSZ). It
+    compares the size of a stream with max_bytes or max_msgs if the stream discards new messages. It compares the
+    storage of an account, all replicas together, with the limits of its JWT, except for limits by tier. It reports the
+    file system of a storage directory with less than least_free_bytes of free space, or room for fewer than
+    least_free_files more files (inodes). At full_percent or more, the finding is an error.
+
+    What else it could be: the storage directory is a copy on the disk of another machine.
+
+    By hand: raise the limit, remove data that is not needed, or free disk space.
+
+    Verify: `nats server report jetstream`, `df -h` and `df -i` show free space.
+    """
+    servers, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    stores, gaps = known(cluster, lambda node: node.store)
+    yield from gaps
+    _, gaps = known(cluster, lambda node: node.account_claims)
+    yield from gaps
+    yield from _accounts(cluster, most_percent, full_percent)
+    for node, jetstream in sorted(servers.items()):
+        yield from _limits(node, jetstream, most_percent, full_percent)
+    for stream in cluster.streams:
+        if stream.state is not None and stream.by_leader and '"new"' in dict(stream.config.settings).get("discard", ""):
+            yield from _stream(cluster, stream, stream.state, most_percent, full_percent)
+    for node, store in sorted(stores.items()):
+        disk = store.value.disk
+        there = cluster.node(node)
+        fatal = fatal_line(there) if there is not None and there.is_down else None
+        if fatal is not None and fatal.reason is FatalReason.DISK:
+            continue  # the rules on nodes that are down name it as the reason
+        if disk is not None and disk.used_percent >= most_percent and disk.free < least_free_bytes:
+            yield _disk(node, store.value.path, disk, full_percent)
+        elif disk is not None and disk.used_files_percent >= most_percent and disk.free_files < least_free_files:
+            yield _files(node, store.value.path, disk, full_percent)
+
+
+def _severity(percent: float, full: float) -> Severity:
+    return Severity.ERROR if percent >= full else Severity.WARNING
+
+
+_REACHED = 99.5
+"""Percent of a limit where the next write fails: the server then stops the replica that it was for."""
+
+
+def _limits(node: str, seen: Seen[JetStream], most: float, full: float) -> Iterator[Finding]:
+    jetstream = seen.value
+    for name, limit, stored, reserved in (
+        ("max_mem", jetstream.max_memory, jetstream.memory, jetstream.reserved_memory),
+        ("max_file", jetstream.max_storage, jetstream.storage, jetstream.reserved_storage),
+    ):
+        if not jetstream.enabled or limit <= 0:
+            continue
+        used, what = max((stored, "stored"), (reserved, "reserved"))
+        percent = 100 * used / limit
+        if percent < most:
+            continue
+        yield Finding(
+            title=f"JetStream on {node} is at {percent:.0f} % of {name}: {size_words(used)} {what} of "
+            f"{size_words(limit)}",
+            detail=f"At {name}, the server refuses new data and new replicas."
+            + (" Replicas that could not write stay stopped until the next start." if what == "stored" else "")
+            + (
+                f" {found}."
+                if what == "reserved" and (found := largest_reservations(jetstream, is_file=name == "max_file"))
+                else ""
+            ),
+            subject=Subject("node", node)
+            if what == "stored" and percent >= _REACHED
+            else Subject("setting", f"jetstream.{name} of {node}"),
+            nodes=(node,),
+            evidence=(EvidenceEntry(node, seen.where, f"less than {most:g} % of {name}", f"{percent:.0f} % {what}"),),
+            remedies=(
+                Remedy(
+                    "Find the accounts and streams that use the most space, with system-account credentials",
+                    (REPORT_JETSTREAM, Command(("nats", "server", "report", "accounts"))),
+                ),
+                edit(
+                    "nats.config",
+                    (node,),
+                    f"raise {name} in the jetstream block to the same value as on all other nodes",
+                ),
+            ),
+            severity=_severity(percent, full) if what == "stored" else None,
+            decision=f"Decide whether to raise {name} on all nodes or to delete "
+            + ("data" if what == "stored" else "streams that reserve space"),
+        )
+
+
+def _accounts(cluster: Cluster, most: float, full: float) -> Iterator[Finding]:
+    limits = {
+        (account.key, is_file): limit
+        for account in cluster.accounts
+        for is_file, limit in ((False, account.token.max_memory), (True, account.token.max_file))
+        if limit > 0
+    }
+    held: dict[tuple[str, bool], dict[str, int]] = {key: {} for key in limits}
+    for stream in cluster.streams:
+        used = held.get((stream.account, stream.config.is_file))
+        if used is not None and stream.state is not None and stream.by_leader:
+            size = stream.state.stored_bytes * stream.config.num_replicas
+            used[stream.state.leader] = used.get(stream.state.leader, 0) + size
+    for (account, is_file), used in held.items():
+        limit, stored = limits[account, is_file], sum(used.values())
+        percent = 100 * stored / limit
+        if percent < most:
+            continue
+        kind = "disk" if is_file else "memory"
+        yield Finding(
+            title=f"Account {account_words(cluster, account)} is at {percent:.0f} % of its {kind} limit: "
+            f"{size_words(stored)} of {size_words(limit)}",
+            detail="At the limit in its JWT, the servers refuse all writes of the account, even with free space.",
+            subject=Subject("account", account),
+            nodes=tuple(sorted(used)),
+            evidence=tuple(
+                EvidenceEntry(
+                    leader, "JSZ", f"less than {most:g} % of {limit} in total", f"{size}, all replicas together"
+                )
+                for leader, size in sorted(used.items())
+            ),
+            remedies=(
+                Remedy(
+                    "Reissue the account's JWT with a larger limit and push it to all servers, or remove data that is "
+                    "not needed",
+                    push_commands(f"accounts/{account}.jwt"),
+                ),
+            ),
+            severity=_severity(percent, full),
+            decision="Decide whether to raise the limit of the account or to delete data",
+        )
+
+
+def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, full: float) -> Iterator[Finding]:
+    settings = dict(stream.config.settings)
+    for key, used in (("max_bytes", state.stored_bytes), ("max_msgs", state.messages)):
+        limit = limit_of(settings, key)
+        if limit <= 0 or 100 * used / limit < most:
+            continue
+        percent = 100 * used / limit
+        amount, of = (size_words(used), size_words(limit)) if key == "max_bytes" else (f"{used:,}", f"{limit:,}")
+        change = (
+            edit_stream(stream.name, stream.config, "--max-bytes", 2 * limit, bucket_option="--max-bucket-size")
+            if key == "max_bytes"
+            else nats("stream", "edit", name=stream.name, options=("--max-msgs", str(2 * limit), "-f"))
+        )
+        yield Finding(
+            title=f"Stream {stream.name} is at {percent:.0f} % of its {key}: {amount} of {of}",
+            detail="At the limit, the stream refuses new messages.",
+            subject=Subject("stream", stream.name, stream.account),
+            nodes=(state.leader,),
+            evidence=(EvidenceEntry(state.leader, "JSZ", f"less than {most:g} % of {key} {limit}", f"{used}"),),
+            remedies=(
+                Remedy(
+                    "Raise the limit or remove data that is not needed, with credentials of account "
+                    f"{account_words(cluster, stream.account)}",
+                    (change,),
+                ),
+            ),
+            severity=_severity(percent, full),
+            decision=f"Decide whether to raise {key} of the stream or to delete data",
+        )
+
+
+def _disk(node: str, path: str, disk: Disk, full: float) -> Finding:
+    free, percent = disk.free, disk.used_percent
+    return Finding(
+        title=f"The storage disk of {node} is {percent:.0f} % full: {size_words(free)} left",
+        detail="If the disk is full, the server disables JetStream until it restarts.",
+        subject=Subject("file", f"{node}/storage"),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"),),
+        remedies=(
+            Remedy(
+                f"Free disk space on {node}. These commands show what uses it",
+                on_each(
+                    (node,),
+                    Command(("df", "-h", path_argument(path))),
+                    # accounts, and the streams of each
+                    Command(("du", "-xh", "-d", "3", path_argument(path))),
+                ),
+            ),
+        ),
+        severity=_severity(percent, full),
+    )
+
+
+_FILES_OF_A_STREAM = 100
+"""More files than a new stream with a few consumers needs."""
+
+
+def _files(node: str, path: str, disk: Disk, full: float) -> Finding:
+    left = plural(disk.free_files, "free inode") if disk.free_files else "no free inodes"
+    return Finding(
+        title=f"The storage disk of {node} has {left}",
+        detail="Each new file needs an inode. Without one, no bucket can be created, "
+        f"although {size_words(disk.free)} are free.",
+        subject=Subject("file", f"{node}/storage"),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, path, "free inodes", f"{disk.free_files} of {disk.files}"),),
+        remedies=(
+            Remedy(
+                f"Delete files that are not needed on {node}. These commands show where the most files are",
+                on_each(
+                    (node,),
+                    Command(("df", "-i", path_argument(path))),
+                    Command(("du", "--inodes", "-xd", "3", path_argument(path))),
+                ),
+            ),
+        ),
+        severity=Severity.ERROR if disk.free_files < _FILES_OF_A_STREAM else _severity(disk.used_files_percent, full),
+    )

@@ -1,0 +1,419 @@
+"""The store of a running server: whether it can be used, whether it lasts, and whether it is the server's own."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    FatalLine,
+    FatalReason,
+    Finding,
+    Gap,
+    Iterator,
+    JetStream,
+    Kind,
+    LogKind,
+    Missing,
+    Node,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Severity,
+    Store,
+    StreamKey,
+    Subject,
+    check,
+    known,
+    on_each,
+    path_argument,
+    store_reason,
+)
+
+from ..common.wording import DIVIDED, FULL_DISK, listing, verb
+from ..remedies.commands import LIST_SERVERS, open_file, restart_commands
+from ..remedies.procedures import mount_volume, move_store, on_one_machine, use_own_store
+from ..remedies.starting import preparation
+
+_RECENT = 60.0
+"""Seconds for which a line counts though the server reports that it is healthy."""
+
+_WORDS = {
+    FatalReason.OPEN_FILES: "too many open files",
+    FatalReason.PERMISSION: "permission denied",
+    FatalReason.READ_ONLY: "the file system is read-only",
+    FatalReason.DISK: "no space is left",
+    FatalReason.DEVICE: "the disk has input/output errors",
+    FatalReason.STALE_MOUNT: "its NFS mount is stale",
+}
+
+
+@check(
+    "JS017",
+    name="store-failure",
+    severity=Severity.ERROR,
+    needs=(Kind.HEALTH,),
+    explained_by=(*DIVIDED, FULL_DISK),
+)
+def store_failure(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A running server cannot read or write its store, or is too old for one of its streams.
+
+    What it means: the server continues without the streams that it cannot write. They have one replica less, and their
+    clients may connect to a server that cannot serve them.
+
+    How it is seen: the health check of the server, or its log since the last start, names the reason: 'too many open
+    files', 'permission denied', 'no space left on device', 'disk quota exceeded', 'read-only file system',
+    'input/output error' or 'stale file handle'. A stream contains the API level that it needs, and each server which
+    one it has.
+
+    What else it could be: a temporary problem. A server that is healthy again is not reported.
+
+    By hand: fix the cause first, then restart the node. A replica that failed to write stays disabled until then.
+
+    Verify: `nats server request jetstream-health` returns ok for the node.
+    """
+    for node in cluster.nodes:
+        if node.is_down:
+            continue  # its log says why it does not start
+        if isinstance(node.health, Missing) and not node.health.is_absence:
+            yield Gap(node.name, node.health)
+        for reason, entries in _failures(cluster, node).items():
+            yield _cannot_use(node, reason, entries)
+        unsupported = _unsupported(cluster, node)
+        if unsupported:
+            yield _too_old(cluster, node, unsupported)
+
+
+def _failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[EvidenceEntry]]:
+    """Return what a server or its log reports, by the reason."""
+    found: dict[FatalReason, list[EvidenceEntry]] = {}
+    is_healthy = isinstance(node.health, Seen) and node.health.value.ok
+    for problem in node.health.value.problems if isinstance(node.health, Seen) else ():
+        reason = store_reason(problem)
+        if reason is not None:
+            found.setdefault(reason, []).append(EvidenceEntry(node.name, "HEALTHZ", "ok", problem))
+    for log in node.log.value if isinstance(node.log, Seen) else ():
+        for event in log.events:
+            is_recent = event.last_at is not None and cluster.observed_at - event.last_at < _RECENT
+            if event.kind is LogKind.STORE and event.count and not log.stopped and (is_recent or not is_healthy):
+                entry = EvidenceEntry(node.name, event.where, "a usable store", event.text)
+                found.setdefault(FatalReason(event.about), []).append(entry)
+    return found
+
+
+def _cannot_use(node: Node, reason: FatalReason, entries: list[EvidenceEntry]) -> Finding:
+    step, commands = preparation(node, FatalLine(reason, entries[-1].actual, entries[-1].where, None))
+    return Finding(
+        title=f"{node.name} cannot use its JetStream store: {_WORDS[reason]}",
+        detail="Replicas that the server failed to write stay disabled until it restarts.",
+        subject=(
+            Subject("setting", f"open files of {node.name}")
+            if reason is FatalReason.OPEN_FILES
+            else Subject("node", node.name)
+        ),
+        nodes=(node.name,),
+        evidence=tuple(entries[:10]),
+        remedies=(
+            Remedy(
+                f"{step}. Then restart Symphony there",
+                (
+                    *(Command(each.arguments, node.name, pipe=each.pipe, comment=each.comment) for each in commands),
+                    *restart_commands((node.name,)),
+                ),
+                Risk.DISRUPTIVE,
+            ),
+        ),
+    )
+
+
+def _unsupported(cluster: Cluster, node: Node) -> dict[StreamKey, EvidenceEntry]:
+    """Return the streams that a server lacks because it is too old for them."""
+    found: dict[StreamKey, EvidenceEntry] = {}
+    served = (
+        {StreamKey(each.account, each.config.name) for each in node.jetstream.value.streams}
+        if isinstance(node.jetstream, Seen)
+        else set()
+    )
+    for log in node.log.value if isinstance(node.log, Seen) else ():
+        for event in log.events:
+            account, _, name = event.about.partition(" > ")
+            if event.kind is LogKind.UNSUPPORTED and event.count and StreamKey(account, name) not in served:
+                found[StreamKey(account, name)] = EvidenceEntry(
+                    node.name, event.where, "a stream that the server supports", event.text
+                )
+    if not isinstance(node.jetstream, Seen) or not isinstance(node.server_name, Seen):
+        return found
+    level, name = node.jetstream.value.api_level, node.server_name.value
+    for stream in cluster.streams:
+        key, state = StreamKey(stream.account, stream.name), stream.state
+        if state is None or key in served or key in found or state.api_level <= level or not level:
+            continue
+        if any(replica.name == name for replica in state.replicas):
+            found[key] = EvidenceEntry(
+                node.name, "JSZ", f"API level {state.api_level}, which {stream.name} needs", f"API level {level}"
+            )
+    return found
+
+
+def _too_old(cluster: Cluster, node: Node, streams: dict[StreamKey, EvidenceEntry]) -> Finding:
+    version = f" {node.version.value}" if isinstance(node.version, Seen) else ""
+    names = listing(dict.fromkeys(key.name for key in sorted(streams)))
+    newest = _newest(each.version.value for each in cluster.nodes if isinstance(each.version, Seen))
+    return Finding(
+        title=f"NATS{version} on {node.name} is too old for {names}",
+        detail=f"{names} {verb(len(streams), 'uses a feature', 'use features')} of a newer version. "
+        f"{node.name} has no replica until it is upgraded.",
+        subject=Subject("node", node.name),
+        nodes=(node.name,),
+        evidence=tuple(streams.values())[:10],
+        remedies=(
+            Remedy(
+                f"Upgrade {node.name} to the version of the other nodes" + (f", {newest}" if newest else ""),
+                (LIST_SERVERS, Command(("symphony-doctor", "run", "--wait", "5m"))),
+                Risk.DISRUPTIVE,
+            ),
+        ),
+    )
+
+
+def _newest(versions: Iterable[str]) -> str:
+    """Return the newest of some versions, by their numbers."""
+    return max(
+        versions, key=lambda each: [int(part) for part in each.split("-")[0].split(".") if part.isdecimal()], default=""
+    )
+
+
+@check(
+    "JS014",
+    name="store-shared",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE,),
+    explained_by=DIVIDED,
+    compares=True,
+)
+def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Two servers use one store directory: they overwrite each other's data.
+
+    What it means: both servers write to the same files. Messages are lost or damaged, and a stream with replicas on
+    both servers has one copy less. This happens when nats.config is copied to a second node of a machine, or when
+    several machines use one directory of a file server.
+
+    How it is seen: store_dir of two nodes leads to the same directory of one machine or of one file server. If the
+    machines have different names for the file server, the doctor compares the directory's inode and last change.
+
+    What else it could be: two paths to the directory of the same node.
+
+    By hand: stop one of the two nodes, give it its own store_dir, and start it.
+
+    Verify: `nats server report jetstream` shows all replicas current.
+    """
+    stores, gaps = known(cluster, lambda node: node.store)
+    yield from gaps
+    users: dict[tuple[str, str], list[Node]] = {}
+    known_as: dict[str, str] = {}
+    for node in cluster.nodes:
+        if node.name in stores:
+            store = stores[node.name].value
+            share, inode = (store.disk.share, store.disk.inode) if store.disk is not None else ("", "")
+            # one directory of a file server has one inode, and a name for each way in which it is mounted
+            everywhere = known_as.setdefault(inode, share or inode) if inode else share
+            users.setdefault((everywhere, "" if everywhere else _path(store)), []).append(node)
+    for (everywhere, _), nodes in sorted(users.items()):
+        path = _path(stores[nodes[0].name].value)
+        sharing = [
+            node
+            for node in nodes
+            if any(everywhere or on_one_machine(node, other) for other in nodes if other is not node)
+        ]
+        if not sharing:
+            continue
+        names = tuple(node.name for node in sharing)
+        # the node whose directory it is keeps it
+        outside = [node for node in sharing if not path.startswith(f"{node.directory}/")]
+        guests = outside if len(outside) < len(sharing) else sharing[1:]
+        yield Finding(
+            title=f"{listing(names)} use the same store directory",
+            detail=f"Their servers overwrite each other's data in {path}. Stop {listing(node.name for node in guests)} "
+            "now.",
+            subject=Subject("setting", "jetstream.store_dir"),
+            nodes=names,
+            evidence=tuple(EvidenceEntry(name, stores[name].where, "a separate directory", path) for name in names),
+            remedies=tuple(use_own_store(node, _lasting(node)) for node in guests if len(guests) < cluster.majority),
+        )
+
+
+def _path(store: Store) -> str:
+    """Return the directory as its file server has it, else without links."""
+    return (store.disk.share if store.disk is not None else "") or store.real_path or store.path
+
+
+@check(
+    "JS020",
+    name="store-not-mounted",
+    severity=Severity.ERROR,
+    needs=(Kind.STORE,),
+    protects_data=True,
+)
+def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node stores its data on the wrong disk, because the disk for it is not mounted.
+
+    What it means: the server started with an empty store, and all that it had is on the other disk. A few nodes get
+    their replicas again from the others, but not their streams with one replica. If this happens to a majority of the
+    nodes, for example after a power failure, all streams seem to be lost.
+
+    How it is seen: /etc/fstab has a disk for a directory around the store, and nothing is mounted there.
+
+    What else it could be: a disk that was never used, and that /etc/fstab still lists.
+
+    By hand: do not create the streams again. Stop the node, move its present store away, mount the disk, and start the
+    node. Without the option nofail in /etc/fstab, a machine does not start without the disk.
+
+    Verify: `findmnt --target DIRECTORY` names the disk, and `nats server report jetstream` shows all streams.
+    """
+    stores, gaps = known(cluster, lambda node: node.store)
+    yield from gaps
+    places = {name: (seen.value.unmounted, seen.value.path) for name, seen in stores.items() if seen.value.unmounted}
+    if not places:
+        return
+    names = tuple(sorted(places))
+    mounts = dict.fromkeys(places[name][0] for name in names)
+    yield Finding(
+        title=f"{listing(names)} {verb(len(names), 'stores its', 'store their')} data on the wrong disk: "
+        f"{listing(mounts)} {verb(len(mounts), 'is', 'are')} not mounted",
+        detail="The former data is on the disk that is not mounted. Do not create streams again.",
+        subject=Subject("cluster", "mounts"),
+        nodes=names,
+        evidence=tuple(
+            EvidenceEntry(name, "/etc/fstab", f"a disk on {places[name][0]}", "not mounted") for name in names
+        ),
+        remedies=(mount_volume(cluster, places),),
+        severity=Severity.CRITICAL if len(names) >= cluster.majority else None,
+    )
+
+
+@check("JS021", name="store-mount-temporary", severity=Severity.WARNING, needs=(Kind.STORE,))
+def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node will start without its data after a reboot, because its disk is not in /etc/fstab.
+
+    What it means: the disk was mounted by hand. After a reboot of the machine, the server starts with an empty store on
+    another disk. If this happens to a majority of the nodes, for example after a power failure, all streams seem to be
+    lost.
+
+    How it is seen: the store is on a disk of its own, and neither /etc/fstab nor a mount unit of systemd has the
+    directory on which it is mounted.
+
+    What else it could be: a script or a cluster manager mounts the disk.
+
+    By hand: add the disk to /etc/fstab, with its UUID and without the option nofail: the machine then does not start
+    without it.
+
+    Verify: `findmnt --fstab --target DIRECTORY` names the disk.
+    """
+    stores, gaps = known(cluster, lambda node: node.store)
+    yield from gaps
+    mounts = {name: seen.value.not_at_boot for name, seen in sorted(stores.items()) if seen.value.not_at_boot}
+    if not mounts:
+        return
+    names = tuple(mounts)
+    places = listing(dict.fromkeys(mounts.values()))
+    yield Finding(
+        title=f"{listing(names)} will start without {verb(len(names), 'its', 'their')} data after a reboot: {places} "
+        f"{verb(len({*mounts.values()}), 'is', 'are')} not in /etc/fstab",
+        detail="The disk with the store was mounted by hand. After a reboot, the server creates an empty store on "
+        "another disk.",
+        subject=Subject("cluster", "/etc/fstab"),
+        nodes=names,
+        evidence=tuple(
+            EvidenceEntry(name, "/etc/fstab", f"a line for {mount}", "no such line") for name, mount in mounts.items()
+        ),
+        remedies=(
+            Remedy(
+                f"Add {places} to /etc/fstab on {listing(names)}, with the UUID of the disk and without nofail",
+                tuple(
+                    command
+                    for name, mount in mounts.items()
+                    for command in on_each(
+                        (name,),
+                        Command(("findmnt", "--output", "TARGET,UUID,FSTYPE,FSROOT", path_argument(mount))),
+                        open_file("/etc/fstab"),
+                        Command(("findmnt", "--verify")),
+                    )
+                ),
+            ),
+        ),
+    )
+
+
+_TEMPORARY = re.compile(r"/(?:dev/shm|run)/.*|/tmp/(?:[^/]+/)?jetstream")
+"""Directories that a reboot empties. Deeper ones are those of tests."""
+
+
+@check(
+    "JS015",
+    name="store-temporary",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM,),
+    explained_by=(Because("JS013", Same.NODES), Because("JS014", Same.NODES)),
+)
+def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """JetStream stores its data in a temporary directory: it is lost at the next reboot.
+
+    What it means: without store_dir the server stores everything below the temporary directory of the system. A reboot,
+    or a service that cleans up, deletes it. If this happens on a majority of the nodes, all streams are lost.
+
+    How it is seen: the jetstream block of nats.config has no store_dir, or the server reports a store below /tmp,
+    /run or /dev/shm.
+
+    What else it could be: a container with a volume at that path, or a test installation.
+
+    By hand: for each node, one after the other: stop it, move the directory, set store_dir, start it, and wait until it
+    is healthy.
+
+    Verify: `nats server request jetstream` shows the new store_dir.
+    """
+    servers, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    found = {
+        node.name: place
+        for node in cluster.nodes
+        if (place := _temporary_store(node, servers.get(node.name))) is not None
+    }
+    if not found:
+        return
+    names = tuple(sorted(found))
+    yield Finding(
+        title=f"{listing(names)} {verb(len(names), 'stores', 'store')} all data in a temporary directory",
+        detail=f"A reboot deletes {listing(dict.fromkeys(used for used, _ in found.values()))}.",
+        subject=Subject("setting", "jetstream.store_dir"),
+        nodes=names,
+        evidence=tuple(
+            EvidenceEntry(name, where, "store_dir in a permanent directory", used)
+            for name, (used, where) in sorted(found.items())
+        ),
+        remedies=(
+            move_store(
+                ((name, found[name][0], f"{_lasting(cluster.node(name))}/jetstream") for name in names), is_set=True
+            ),
+        ),
+    )
+
+
+def _temporary_store(node: Node, seen: Seen[JetStream] | None) -> tuple[str, str] | None:
+    """Return the temporary directory that a node stores in, and where that is seen."""
+    config = node.configured("jetstream.store_dir", "store_dir")
+    block = config.value.jetstream if isinstance(config, Seen) else None
+    reported = seen.value.store_dir if seen is not None and seen.value.enabled else ""
+    if block is not None and block.enabled and block.store_dir is None:
+        return reported or "the temporary directory of the system", block.where
+    return (reported, "JSZ") if _TEMPORARY.fullmatch(reported) else None
+
+
+def _lasting(node: Node | None) -> str:
+    """Return a directory for the store: in that of the node, where it is known."""
+    directory = node.directory if node is not None else None
+    return f"{directory}/storage" if directory is not None and "://" not in directory else "/var/lib/nats"

@@ -1,0 +1,176 @@
+"""Leaders of streams: without one, nothing is written."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Remedy,
+    Same,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.clocks import electing
+from ..common.samples import seconds_between
+from ..common.streams import subject_of
+from ..common.wording import (
+    DIVIDED,
+    ISOLATED,
+    LESS_REDUNDANT,
+    SLOW_SERVER,
+    STORE_OUTDATED,
+    account_words,
+    by_server_name,
+    plural,
+)
+from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM
+
+
+@check(
+    "JS004",
+    name="stream-leaderless",
+    severity=Severity.CRITICAL,
+    transient=True,
+    needs=(Kind.JETSTREAM,),
+    explained_by=(
+        Because("QU001", Same.CLUSTER),
+        *DIVIDED,
+        *ISOLATED,
+        Because("RT006", Same.NODES),
+        *STORE_OUTDATED,
+        *LESS_REDUNDANT,
+        Because("JS006", Same.CLUSTER),
+        # an empty store outvotes the data, or does not have it
+        Because("DL002", Same.CLUSTER),
+        Because("JS013", Same.CLUSTER),
+    ),
+)
+def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator[Finding | Gap]:
+    """A stream has no leader: the servers refuse writes to it.
+
+    What it means: most replicas of the stream are down or disconnected, or an election is in progress.
+
+    How it is seen: none of the servers with the stream reports a leader. Without the system account, no leader
+    responds for the stream when its account's streams are listed.
+
+    What else it could be: an election, which takes up to 9 s. Use --wait to check again later. While no node is down,
+    the check is skipped until settling_seconds after a server started.
+
+    By hand: start the nodes that are down. Do not delete the stream or its files.
+
+    Verify: `nats stream info STREAM` shows a leader.
+    """
+    _, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    unanswered = {(each.account, name) for each in cluster.listings for name in each.unanswered}
+    leaderless = [
+        stream
+        for stream in cluster.streams
+        if (stream.state is not None or (stream.account, stream.name) in unanswered)
+        and not stream.leaders
+        and stream.config.num_replicas > 1
+    ]
+    young = tuple(electing(cluster, settling_seconds)) if leaderless else ()
+    yield from young
+    for stream in leaderless if not young else ():
+        nodes = tuple(sorted(stream.listed_by or stream.assigned))
+        where = "JSZ" if stream.listed_by else "STREAM.LIST"
+        yield Finding(
+            title=f"Stream {stream.name} has no leader",
+            detail="The servers refuse writes until a majority of its replicas is up and connected.",
+            subject=subject_of(stream),
+            nodes=nodes,
+            evidence=tuple(EvidenceEntry(node, where, "a leader", "none") for node in nodes),
+            remedies=(
+                Remedy(
+                    "Find the nodes that are down and start them",
+                    (REPORT_JETSTREAM, LIST_SERVERS),
+                ),
+            ),
+        )
+
+
+@check(
+    "JS012",
+    name="leader-moves",
+    severity=Severity.INFO,
+    needs=(Kind.JETSTREAM, Kind.EARLIER),
+    explained_by=(
+        Because("QU001", Same.CLUSTER),
+        *LESS_REDUNDANT,
+        Because("JS004", Same.CLUSTER),
+        Because("JS006", Same.CLUSTER),
+        Because("RT006", Same.CLUSTER),
+        Because("RT001", Same.CLUSTER),
+        Because("RT004", Same.CLUSTER),
+        Because("RT010", Same.CLUSTER),
+        *SLOW_SERVER,
+    ),
+)
+def leader_moves(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The leader of a stream or of the meta group changed during the diagnosis.
+
+    What it means: a single change is harmless, for example after a restart. Repeated changes mean that the network, or
+    the disk or processor of a node, is too slow. Each election stops writes for seconds.
+
+    How it is seen: the doctor compares the leaders in two samples (--samples 2).
+
+    What else it could be: a rolling restart, or `nats stream cluster step-down`.
+
+    By hand: check the log, the load and the disk of the former leader. Use --samples 5 to observe the leaders for
+    longer.
+
+    Verify: `run --samples 5` reports no changed leader.
+    """
+    if isinstance(cluster.earlier, Missing):
+        yield Gap(None, cluster.earlier)
+        return
+    _, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    moved = [*_moved_meta(cluster, cluster.earlier.value), *_moved_streams(cluster, cluster.earlier.value)]
+    if moved:
+        seconds, servers = seconds_between(cluster), by_server_name(cluster)
+        yield Finding(
+            title=f"{plural(len(moved), 'leader')} changed within {seconds:.0f} s",
+            detail="A single change is harmless. Repeated changes mean that a leader does not respond in time.",
+            subject=Subject("cluster", cluster.name),
+            nodes=tuple(sorted({node.name for name, _, now in moved if (node := servers.get(now))})),
+            evidence=tuple(
+                EvidenceEntry(now, f"JSZ, {what}", f"led by {before}, as {seconds:.0f} s earlier", f"led by {now}")
+                for what, before, now in moved
+            ),
+            remedies=(Remedy("Show the current leaders", (REPORT_JETSTREAM,)),),
+        )
+
+
+def _moved_streams(cluster: Cluster, earlier: Cluster) -> Iterator[tuple[str, str, str]]:
+    """Yield (which stream, the leader of then, the leader of now)."""
+    before = {(each.account, each.name): each for each in earlier.streams}
+    for stream in cluster.streams:
+        then = before.get((stream.account, stream.name))
+        # one that several servers claim to lead is split, which is another problem
+        if then is not None and len(then.leaders) == len(stream.leaders) == 1 and then.leaders != stream.leaders:
+            what = f"{stream.name} of {account_words(cluster, stream.account)}"
+            yield what, then.leaders[0], stream.leaders[0]
+
+
+def _moved_meta(cluster: Cluster, earlier: Cluster) -> Iterator[tuple[str, str, str]]:
+    then, now = _meta_leaders(earlier), _meta_leaders(cluster)
+    if len(then) == len(now) == 1 and then != now:
+        yield "meta_cluster", then.pop(), now.pop()
+
+
+def _meta_leaders(cluster: Cluster) -> set[str]:
+    values, _ = known(cluster, lambda node: node.jetstream)
+    return {
+        seen.value.meta.leader for seen in values.values() if seen.value.meta is not None and seen.value.meta.leader
+    }

@@ -1,0 +1,315 @@
+"""Streams: enough replicas, and a directory for each."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Mapping,
+    Missing,
+    Remedy,
+    Risk,
+    Same,
+    Seen,
+    Severity,
+    Stream,
+    StreamKey,
+    check,
+    known,
+    preflight_scaling,
+    replicas_wanted,
+    unlisted_accounts,
+)
+
+from ..common.streams import EXPIRED, STORED, YOUNG, members_of, subject_of
+from ..common.wording import (
+    AT_RISK,
+    DIVIDED,
+    DOWN,
+    ISOLATED,
+    STORE_OUTDATED,
+    UNCHANGEABLE,
+    account_words,
+    by_server_name,
+    listing,
+    plural,
+    short_key,
+    verb,
+)
+from ..remedies.commands import nats, option, restart, restart_commands
+from ..remedies.scaling import resubmit, set_replicas
+
+
+@check(
+    "JS001",
+    name="replicas-too-low",
+    severity=Severity.ERROR,
+    needs=(Kind.STREAMS,),
+    # a server cannot copy a stream whose files are gone
+    explained_by=(
+        Because("AC005", Same.ACCOUNT),
+        EXPIRED,
+        Because("JS002", Same.SUBJECT),
+        Because("CF013", Same.CLUSTER),
+        *UNCHANGEABLE,
+    ),
+)
+def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A stream on disk has too few replicas for the size of the cluster.
+
+    What it means: with one replica, the failure of one node makes the data unavailable or destroys it. Symphony uses
+    R=3 for 3 and 4 nodes, R=5 for 5 or more nodes, and R=1 for fewer (specification, What Is Replicated).
+
+    How it is seen: num_replicas in the configuration that the stream's leader reports, else in the log of the meta
+    group or in meta.inf on disk. Streams in memory, such as the mirrors of each user, are copied from their source and
+    are not checked.
+
+    What else it could be: a bucket that was created while the cluster was smaller. Symphony adds replicas at its next
+    start.
+
+    By hand: scale the stream with the nats command line, as a user of the account that owns it. The servers do not
+    check that the data fits: every replica counts against the limits of the account and of its node. Use
+    `symphony-doctor fix` for interest streams, mirrors and streams with sources, which can lose messages or stop when
+    they are scaled by hand. If the servers answer 'no suitable peers for placement', cluster.name may have been changed
+    after the stream was created: stop all nodes, restore the former name, and start them.
+
+    Verify: `nats stream info STREAM` shows the replicas, all of them current.
+    """
+    _, gaps = known(cluster, lambda node: node.streams)
+    yield from gaps
+    wanted = replicas_wanted(cluster.size)
+    down = {node.name for node in cluster.nodes if node.is_down}
+    off = {
+        node.name
+        for node in cluster.nodes
+        if isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
+    }
+    low = [stream for stream in cluster.streams if stream.config.is_file and stream.config.num_replicas < wanted]
+    for stream, verdict in zip(low, preflight_scaling(cluster, ((each, wanted) for each in low)), strict=True):
+        had = stream.config.num_replicas
+        awaited = sorted(down | off) if cluster.size - len(down | off) < wanted else []
+        holders = _holders(cluster, stream)
+        scale = set_replicas(cluster, stream, verdict)
+        detail = "The stream tolerates fewer failed nodes than the cluster."
+        if had == 1 and down.issuperset(holders):
+            detail = f"{listing(holders)} is down. The stream is unavailable until it is up again."
+            awaited = list(holders)
+        elif had == 1:
+            detail = f"If {listing(holders)} fails, the data of the stream is lost."
+        if awaited:
+            is_up = f"{listing(awaited)} {verb(len(awaited), 'is', 'are')} up"
+            condition = is_up if down.issuperset(awaited) else f"JetStream runs on {listing(awaited)}"
+            scale = replace(scale, title=f"Wait until {condition}. {scale.title}")
+        yield Finding(
+            title=f"Stream {stream.name} has {plural(had, 'replica')}; expected {wanted}",
+            detail=detail,
+            subject=subject_of(stream),
+            nodes=holders,
+            evidence=(EvidenceEntry(holders[0], _where(stream), f"num_replicas {wanted}", f"num_replicas {had}"),),
+            remedies=(scale,),
+        )
+
+
+def _holders(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
+    members = set(members_of(cluster, stream)) or stream.assigned or stream.directories or stream.listed_by
+    return tuple(sorted(members))
+
+
+def _where(stream: Stream) -> str:
+    return "JSZ" if stream.state is not None else "log of the meta group" if stream.assigned else "meta.inf"
+
+
+@check(
+    "JS002",
+    name="stream-dir-missing",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.STREAMS, Kind.STREAM_DIRECTORIES),
+    explained_by=(
+        *AT_RISK,
+        *DIVIDED,
+        *ISOLATED,
+        Because("AC005", Same.ACCOUNT),
+        Because("JS003", Same.NODES | Same.SUBJECT),
+        *STORED,
+        *STORE_OUTDATED,
+        *DOWN,
+    ),
+)
+def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node has no files of a stream that it should store.
+
+    What it means: the stream has one copy less than configured (specification, Missing subdirectories under
+    storage/jetstream).
+
+    How it is seen: storage/jetstream/ACCOUNT/streams/STREAM is missing on a node that has a replica, as reported by the
+    leader. Without live data, the check covers only streams that all nodes must have. A stream with one replica must be
+    on the disk of its server. Streams in memory have no directory and are not checked.
+
+    What else it could be: the node's directory was copied without its storage.
+
+    By hand: if the node leads the stream, do not restart it yet: it could win with a part of the messages. First make a
+    node with all files the leader. Then restart the node that lacks the files. If the files are missing on all nodes,
+    back up the stream before any restart: its server still has the deleted files open.
+
+    Verify: the directory is there, and `nats stream info STREAM` shows every replica current.
+    """
+    held, gaps = known(cluster, lambda node: node.stream_directories)
+    yield from gaps
+    _, gaps = known(cluster, lambda node: node.streams)
+    yield from gaps
+    listed = set(held) | {
+        node.name
+        for node in cluster.nodes
+        if isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
+    }
+    places = {node.name: node.stream_directories.where for node in cluster.nodes}
+    unlisted = {
+        node.name: accounts for node in cluster.nodes if (accounts := unlisted_accounts(node.stream_directories))
+    }
+    led = _led_without_files(cluster)
+    has_log = any(stream.assigned for stream in cluster.streams)
+    every_led = frozenset[StreamKey]().union(*led.values())
+    for stream in cluster.streams:
+        if listed <= stream.directories:
+            continue  # nearly all
+        is_led = StreamKey(stream.account, stream.name) in every_led
+        # which node has a stream of one replica is known from its server alone
+        is_unassigned = has_log and not stream.assigned and stream.state is None
+        if not stream.config.is_file or (stream.config.num_replicas == 1 and not is_led) or is_unassigned:
+            continue
+        if stream.state is not None and cluster.observed_at - stream.state.created_at < YOUNG:
+            continue  # the directories were listed before it was there
+        looked_at = listed.difference(node for node, accounts in unlisted.items() if stream.account in accounts)
+        expected = _expected_directories(cluster, stream, looked_at)
+        lacking = tuple(sorted((expected & looked_at) - stream.directories))
+        if not lacking:
+            continue
+        yield Finding(
+            title=f"The files of stream {stream.name} are missing on {listing(lacking)}",
+            detail=(
+                f"The stream has {plural(stream.config.num_replicas, 'replica')}, but "
+                + (
+                    f"only {listing(sorted(stream.directories))} {verb(len(stream.directories), 'has', 'have')} its "
+                    "files."
+                    if stream.directories
+                    else "no node has its files."
+                )
+            ),
+            subject=subject_of(stream),
+            nodes=lacking,
+            evidence=tuple(
+                EvidenceEntry(
+                    node,
+                    places[node],
+                    f"{short_key(stream.account)}/streams/{stream.name}/",
+                    "present" if node in stream.directories else "missing",
+                )
+                for node in sorted(expected & looked_at)
+            ),
+            remedies=_directory_remedies(cluster, stream, lacking, sum(len(led.get(node, ())) for node in lacking)),
+        )
+
+
+def _led_without_files(cluster: Cluster) -> Mapping[str, frozenset[StreamKey]]:
+    """Return the streams that each node leads and whose directory it does not have."""
+    nodes = by_server_name(cluster)
+    found: dict[str, set[StreamKey]] = {}
+    for stream in cluster.streams:
+        if not stream.config.is_file or stream.state is None or not stream.by_leader:
+            continue
+        leader = nodes.get(stream.state.leader)
+        if (
+            leader is not None
+            and leader.name not in stream.directories
+            and isinstance(leader.stream_directories, Seen)
+            and stream.account not in unlisted_accounts(leader.stream_directories)
+            and cluster.observed_at - stream.state.created_at >= YOUNG
+        ):
+            found.setdefault(leader.name, set()).add(StreamKey(stream.account, stream.name))
+    return {name: frozenset(streams) for name, streams in found.items()}
+
+
+def _directory_remedies(cluster: Cluster, stream: Stream, nodes: tuple[str, ...], led: int) -> tuple[Remedy, ...]:
+    leader = by_server_name(cluster).get(stream.state.leader) if stream.state is not None and stream.by_leader else None
+    if leader is not None and leader.name in nodes:
+        return (_from_whole_copy(cluster, stream, nodes, led),)
+    fetch = restart(nodes, "it then copies the stream from its leader")
+    if stream.listed_by & set(nodes):
+        # a server that lost the files under it fails to write any configuration into them until it is restarted
+        return (fetch,)
+    again = resubmit(cluster, stream)
+    return (again, fetch)
+
+
+def _from_whole_copy(cluster: Cluster, stream: Stream, lacking: tuple[str, ...], led: int) -> Remedy:
+    """Let a node with all files lead, then restart: the leader lacks them, and could win again with what is left.
+
+    ``led`` counts all streams that these nodes lead without their files: a restart concerns each of them.
+    """
+    account = account_words(cluster, stream.account)
+    whole = [
+        node
+        for name in members_of(cluster, stream)
+        if name not in lacking and name in stream.directories and (node := cluster.node(name)) is not None
+    ]
+    if not whole:
+        return _save_open_files(cluster, stream)
+    source = whole[0].peer_name
+    move = nats("stream", "cluster", "step-down", name=stream.name, options=(*option("--preferred", source), "-f"))
+    parameters = (("account", stream.account), ("leader", source), ("stream", stream.name))
+    action = ("stream.move-leader", parameters)
+    title = f"Make {source} the leader, because it has all files, with credentials of account {account}"
+    if led > 1:
+        return Remedy(
+            f"{title}. Do not restart {listing(lacking)} before you have done this for all {led} streams without files",
+            (move,),
+            Risk.DISRUPTIVE,
+            *action,
+        )
+    return Remedy(
+        f"{title}. Then restart {listing(lacking)}",
+        (
+            replace(move, comment=f"1. Make {source} the leader"),
+            *(replace(each, is_prepared=each.operation is not None) for each in restart_commands(lacking)),
+        ),
+        Risk.DISRUPTIVE,
+        *action,
+    )
+
+
+def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
+    """Make a stream anew of which no disk has the files."""
+    folder = f"backup-{stream.account[:8]}/{stream.name}"
+    return Remedy(
+        "Back up the stream now, then delete and restore it. Its server still has the deleted files open, and a "
+        f"restart loses them. Use credentials of account {account_words(cluster, stream.account)}",
+        (
+            # it is deleted only after the backup has succeeded
+            replace(
+                nats("backup", "stream", name=stream.name, options=(folder,)),
+                then=nats("stream", "rm", name=stream.name, options=("-f",)).arguments,
+            ),
+            Command(("nats", "backup", "restore", "stream", folder, "--replicas", str(replicas_wanted(cluster.size)))),
+        ),
+        Risk.DESTRUCTIVE,
+    )
+
+
+def _expected_directories(cluster: Cluster, stream: Stream, looked_at: set[str]) -> set[str]:
+    members = set(members_of(cluster, stream) or stream.assigned)
+    if members:
+        return members
+    if stream.config.num_replicas >= cluster.size:
+        return {node.name for node in cluster.nodes}
+    # which nodes are members is not known: short only if fewer have it than must, among all
+    if len(looked_at) == cluster.size and len(stream.directories) < stream.config.num_replicas:
+        return {node.name for node in cluster.nodes}
+    return set()

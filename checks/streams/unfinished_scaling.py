@@ -1,0 +1,65 @@
+"""Streams that the doctor began to scale, and did not finish."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    Command,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Risk,
+    Severity,
+    check,
+    known,
+    mark_in,
+)
+
+from ..common.streams import subject_of
+from ..common.wording import plural
+
+_FINISH = Command(("symphony-doctor", "fix", "--select", "JS022"))
+
+
+@check("JS022", name="scaling-unfinished", severity=Severity.WARNING, transient=True, needs=(Kind.STREAMS,))
+def scaling_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The doctor began to change the replicas of a stream, and did not finish.
+
+    What it means: `symphony-doctor fix` or `join` was interrupted. An interest stream still has limits retention and
+    keeps acknowledged messages. A mirror may not follow its origin, and consumers may have one replica only.
+
+    How it is seen: the metadata of the stream contains the key symphony-doctor.scaling, which the doctor sets with its
+    first request and removes with its last.
+
+    What else it could be: a doctor that is scaling the stream right now.
+
+    By hand: run `symphony-doctor fix`. Do not remove the key yourself: it is the only record of the retention.
+
+    Verify: `nats stream info STREAM` shows the former retention, and no such key in the metadata.
+    """
+    _, gaps = known(cluster, lambda node: node.streams)
+    yield from gaps
+    for stream in cluster.streams:
+        mark = mark_in(stream.config)
+        if mark is None:
+            continue
+        detail = "Its consumers may have too few replicas."
+        if mark.is_held:
+            detail = "It has limits retention in place of interest retention, so it keeps acknowledged messages."
+        elif stream.config.mirror or stream.config.sources:
+            detail = "It may not follow its origin."
+        parameters = (("account", stream.account), ("stream", stream.name))
+        yield Finding(
+            title=f"The scaling of stream {stream.name} to {plural(mark.replicas, 'replica')} is not finished",
+            detail=detail,
+            subject=subject_of(stream),
+            nodes=(),
+            evidence=tuple(
+                EvidenceEntry(node, "metadata of the stream", "no key symphony-doctor.scaling", mark.text)
+                for node in sorted(stream.listed_by or stream.directories)[:1]
+            ),
+            remedies=(Remedy("Finish the scaling", (_FINISH,), Risk.SAFE, "stream.finish-scaling", parameters),),
+        )
