@@ -49,8 +49,6 @@ from symphony_doctor.model.configuration import (
     Setting,
     SymphonyConfig,
 )
-from symphony_doctor.model.container_commands import pod_of, start_pod
-from symphony_doctor.model.container_files import keeps_name
 from symphony_doctor.model.copies import Copies, Copy, Vote
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
 from symphony_doctor.model.finding import (
@@ -98,22 +96,7 @@ from symphony_doctor.model.load_balancer import (
     Wrapper,
 )
 from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind
-from symphony_doctor.model.next_start import (
-    SeparatingSetting,
-    cannot_start,
-    configured_system_account,
-    first_problem,
-    missing_certificates,
-    separating_settings,
-)
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
-from symphony_doctor.model.prediction import (
-    Prediction,
-    StreamKey,
-    former_system_account,
-    held_streams,
-    will_be_clustered,
-)
 from symphony_doctor.model.quorum import Quorum, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.scaling_mark import Mark, mark_in
@@ -131,7 +114,24 @@ from symphony_doctor.model.server import (
 )
 from symphony_doctor.model.services import ClusterInfo, Ui, UiAnswer
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.safety.next_start import (
+    SeparatingSetting,
+    cannot_start,
+    configured_system_account,
+    first_problem,
+    missing_certificates,
+    separating_settings,
+)
+from symphony_doctor.safety.prediction import (
+    Prediction,
+    StreamKey,
+    former_system_account,
+    held_streams,
+    will_be_clustered,
+)
 from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling
+from symphony_doctor.steps.container_files import keeps_name
+from symphony_doctor.steps.containers import pod_of, start_pod
 
 VERSION = 6
 """Raised with each addition that a rule may rely on; what an older version had stays. See docs/writing-a-check.md."""

@@ -19,6 +19,8 @@ _FIRST = ("Cluster", "Node", "Seen", "Missing", "Reason", "State", "Kind", "Find
 _REPAIRS = {"Access", "Action", "Hands", "Refusal", "RepairFailed", "RepairRefused", "RepairUncertain", "Step"}
 """Classes for the authors of repairs: a check reads none of them."""
 
+_DESCRIBED = ("symphony_doctor.model.", "symphony_doctor.safety.")
+
 
 def reference() -> str:
     """Return one section for each class, with its fields, properties and methods, and one of the functions."""
@@ -34,7 +36,7 @@ def _classes() -> dict[str, type]:
     left = [value for name in api.__all__ if inspect.isclass(value := getattr(api, name))]
     while left:
         each = left.pop()
-        if each.__name__ in found or not each.__module__.startswith("symphony_doctor.model."):
+        if each.__name__ in found or not each.__module__.startswith(_DESCRIBED):
             continue
         found[each.__name__] = each
         names = {word for _, kind, _ in _members(each) for word in re.findall(r"\w+", kind)}

@@ -121,7 +121,7 @@ def _searches(
         program = docker_of(environment, offline=offline)
         found.append(("--docker", find_docker(ROOT, Path.cwd(), docker, environment, program)))
     if kubernetes is not None:
-        from symphony_doctor.sources.discovery.kubernetes import find_kubernetes, kubectl_of
+        from symphony_doctor.sources.kubernetes.discovery import find_kubernetes, kubectl_of
 
         found.append(("--kubernetes", find_kubernetes(kubernetes, kubectl_of(os.environ))))
     if local:

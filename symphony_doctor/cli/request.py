@@ -77,7 +77,7 @@ def request_of(
         taken = read_targets(loaded_inventory, sudo=sudo, has_peers=ssh is not None)
         directories, wanted = taken.directories, wanted if offline else login_options_from(loaded_inventory, wanted)
     if any(isinstance(each.host, ContainerHost) for each in directories):
-        from symphony_doctor.sources.discovery.kubernetes import with_containers
+        from symphony_doctor.sources.kubernetes.discovery import with_containers
 
         directories = with_containers(directories, os.environ)
     if is_searched:

@@ -37,8 +37,8 @@ def command(request: Request, names: tuple[str, ...], *, is_json: bool) -> int:
       symphony-doctor ok-to-stop node2 && ssh node2 sudo systemctl restart symphony
       symphony-doctor ok-to-stop node2 --creds system.creds --server nats://node1:4222
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.model.stopping import stopping
     from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+    from symphony_doctor.safety.stopping import stopping
 
     known = new_secrets()
     cluster = run_interruptible(observe(request, known))

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copies import Copies
 from symphony_doctor.model.finding import Remedy, Risk
-from symphony_doctor.model.prediction import Loss, Prediction
-from symphony_doctor.model.refusal import condition, copy_condition, copy_refusal, discards, operations, refusal
 from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.safety.prediction import Loss, Prediction
+from symphony_doctor.safety.refusal import condition, copy_condition, copy_refusal, discards, operations, refusal
 
 
 def safeguard(

@@ -11,10 +11,10 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk, join_names
-from symphony_doctor.model.only_copies import Holdings, OnlyCopy
-from symphony_doctor.model.prediction import PossibleLoss
-from symphony_doctor.model.refusal import danger_words
 from symphony_doctor.model.report import Report
+from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
+from symphony_doctor.safety.prediction import PossibleLoss
+from symphony_doctor.safety.refusal import danger_words
 
 _MOST: Final = 3
 

@@ -34,7 +34,6 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
-from symphony_doctor.model.prediction import Prediction
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies import ledger
@@ -50,6 +49,7 @@ from symphony_doctor.remedies.scaling import AT_ONCE
 from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
 from symphony_doctor.remedies.step_io import Endpoint, StepIO, connect
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
+from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.deadline import pause_after
 
 SETTLE = 20.0

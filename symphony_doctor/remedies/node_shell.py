@@ -21,14 +21,6 @@ from msgspec.structs import replace
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import paste_lines
-from symphony_doctor.model.container_commands import (
-    fails_to_start,
-    remove_files_pod,
-    restart_pod,
-    run_files_pod,
-    start_pod,
-    stop_container,
-)
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, Pod
 from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.child_start import complete_start
@@ -36,6 +28,14 @@ from symphony_doctor.sources.discovery.docker import DockerVolumes, docker_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line
 from symphony_doctor.sources.remote.session import SSH_OPTIONS
+from symphony_doctor.steps.containers import (
+    fails_to_start,
+    remove_files_pod,
+    restart_pod,
+    run_files_pod,
+    start_pod,
+    stop_container,
+)
 
 _ABSENT: Final = 44
 _SECONDS: Final = 60.0

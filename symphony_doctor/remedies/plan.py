@@ -9,18 +9,18 @@ from msgspec.structs import replace
 from symphony_doctor.model.action import Action, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation
-from symphony_doctor.model.container_commands import container_obstacle
-from symphony_doctor.model.container_files import is_in_container, why_unchangeable
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.plan import DeclinedStep, Plan, PlannedStep
-from symphony_doctor.model.prediction import Prediction
-from symphony_doctor.model.refusal import objection, operations
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies.access import RepairAccess, missing_credentials
 from symphony_doctor.remedies.actions.procedure import PROCEDURE, is_procedure, parameters_of
+from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Change, Room, preflight
+from symphony_doctor.safety.refusal import objection, operations
 from symphony_doctor.sources.remote.host import split_location
+from symphony_doctor.steps.container_files import is_in_container, why_unchangeable
+from symphony_doctor.steps.containers import container_obstacle
 
 _RISKS = {Risk.SAFE: 0, Risk.DISRUPTIVE: 1, Risk.DESTRUCTIVE: 2}
 

@@ -30,8 +30,8 @@ from symphony_doctor.remedies.connection import Connection
 from symphony_doctor.remedies.join_configuration import plan_nodes, read_nodes
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.sources.deadline import Deadline, describe_connection_error, format_address
+from symphony_doctor.sources.kubernetes.port_forward import forward_ports
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
-from symphony_doctor.sources.port_forward import forward_ports
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.host import split_location
 

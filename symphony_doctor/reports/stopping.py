@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from symphony_doctor.model.prediction import Danger
-from symphony_doctor.model.stopping import StoppedStream, Stopping
 from symphony_doctor.reports._words import listing, one_line, plural, shorten
+from symphony_doctor.safety.prediction import Danger
+from symphony_doctor.safety.stopping import StoppedStream, Stopping
 
 _MOST: Final = 5
 

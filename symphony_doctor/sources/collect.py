@@ -19,13 +19,20 @@ from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon
 from symphony_doctor.sources.discovery.container import address_map_of
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 from symphony_doctor.sources.files.read_progress import with_read_progress
+from symphony_doctor.sources.host.environment import LocalServers, server_environment
+from symphony_doctor.sources.host.process_pressure import (
+    NO_PROCESS,
+    ProcessPressure,
+    local_pressure,
+    remote_pressure,
+    unknown_pressure,
+)
 from symphony_doctor.sources.logs.nodes import with_logs, without_logs
 from symphony_doctor.sources.nats.own_users import Signers, find_signers
 from symphony_doctor.sources.network import query_network
 from symphony_doctor.sources.node import store_state
 from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
-from symphony_doctor.sources.node_environment import LocalServers, server_environment
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import (
     Address,
@@ -35,13 +42,6 @@ from symphony_doctor.sources.observation import (
     ServerAnswers,
 )
 from symphony_doctor.sources.pacing import Pacer
-from symphony_doctor.sources.process_pressure import (
-    NO_PROCESS,
-    ProcessPressure,
-    local_pressure,
-    remote_pressure,
-    unknown_pressure,
-)
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
@@ -156,7 +156,7 @@ async def collect(
         read_token, read_config, fingerprint, request.record, request.control, pacer, request.session, request.earlier
     )
     if any(map(_is_pod, nodes)):
-        from symphony_doctor.sources.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
+        from symphony_doctor.sources.kubernetes.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
 
         seen = await query_pods(request, files, nodes, hosts, reading, signers)
     else:
@@ -172,7 +172,7 @@ async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str,
     places = [each.place for each in nodes if each.container is not None or isinstance(each.host, ContainerHost)]
     if not places:
         return {}
-    from symphony_doctor.sources.pods import pods_of  # noqa: PLC0415 - only where there are containers
+    from symphony_doctor.sources.kubernetes.pods import pods_of  # noqa: PLC0415 - only where there are containers
 
     try:
         reading = partial(pods_of, nodes, request.environment, offline=not request.network)

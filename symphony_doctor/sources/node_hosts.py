@@ -15,17 +15,17 @@ from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.files.file_system import FileSystem
 from symphony_doctor.sources.files.read_ahead import FilesAhead
 from symphony_doctor.sources.files.reader_queue import QueuedFiles, ReaderQueue
+from symphony_doctor.sources.host.environment import LocalServers, local_instance, remote_instance
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
-from symphony_doctor.sources.node_environment import LocalServers, local_instance, remote_instance
 from symphony_doctor.sources.remote.container_host import ContainerHost, is_container
 from symphony_doctor.sources.remote.host import RemoteHost
 
 if TYPE_CHECKING:
-    from symphony_doctor.sources.remote.debug_pod import DebugPod
+    from symphony_doctor.sources.kubernetes.debug_pod import DebugPod
+    from symphony_doctor.sources.kubernetes.pod_files import PodFiles
     from symphony_doctor.sources.remote.files import RemoteFiles
-    from symphony_doctor.sources.remote.pod_files import PodFiles
     from symphony_doctor.sources.remote.session import RemoteSession
 
 
@@ -57,8 +57,8 @@ class NodeHosts:
         if not (isinstance(node.host, ContainerHost) and node.host.is_pod):
             return remote
         if node.place not in self._pods:
-            from symphony_doctor.sources.discovery.kubernetes import kubectl_of  # noqa: PLC0415 - only of pods
-            from symphony_doctor.sources.remote.pod_files import PodFiles  # noqa: PLC0415
+            from symphony_doctor.sources.kubernetes.discovery import kubectl_of  # noqa: PLC0415 - only of pods
+            from symphony_doctor.sources.kubernetes.pod_files import PodFiles  # noqa: PLC0415
 
             debug = self._debug_pods[node.place].files if node.place in self._debug_pods else None
             self._pods[node.place] = PodFiles(remote, node.host, kubectl_of(self.environment), debug)
@@ -66,8 +66,8 @@ class NodeHosts:
 
     async def update_debug_pods(self, nodes: Iterable[NodeDirectory], image: str, deadline: Deadline) -> None:
         """Keep a debug pod for each pod that does not run or has no shell. Call it after ``forget``."""
-        from symphony_doctor.sources.discovery.kubernetes import kubectl_of  # noqa: PLC0415 - only of pods
-        from symphony_doctor.sources.remote.debug_pod import DebugPod  # noqa: PLC0415
+        from symphony_doctor.sources.kubernetes.debug_pod import DebugPod  # noqa: PLC0415
+        from symphony_doctor.sources.kubernetes.discovery import kubectl_of  # noqa: PLC0415 - only of pods
 
         for node in nodes:
             if isinstance(node.host, ContainerHost) and node.host.is_pod and node.place not in self._debug_pods:

@@ -18,7 +18,6 @@ from symphony_doctor.model.jetstream import JetStream, MetaGroup, Store, StreamD
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.load_balancer import LoadBalancer
 from symphony_doctor.model.log import Log
-from symphony_doctor.model.next_start import configured_system_account
 from symphony_doctor.model.server import (
     CpuThrottling,
     DiskWaits,
@@ -32,6 +31,7 @@ from symphony_doctor.model.server import (
     Server,
 )
 from symphony_doctor.model.services import ClusterInfo, Ui
+from symphony_doctor.safety.next_start import configured_system_account
 
 REJECTED: Final = frozenset({Reason.CREDENTIALS_REFUSED, Reason.IDENTITY_REFUSED})
 

@@ -36,7 +36,6 @@ from symphony_doctor.bundles.readable_files import node_folders, readable_files,
 from symphony_doctor.bundles.write import clean, complete, compress, fit, pack
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import os_error_message, replace_file
-from symphony_doctor.engine.addressing import with_services
 from symphony_doctor.engine.diagnose import coverage, diagnose
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.secrets import find as secret_values
@@ -59,6 +58,7 @@ from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.addressing import with_services
 from symphony_doctor.workflows.diagnose import printed
 from symphony_doctor.workflows.gather import cluster_of, gather
 from symphony_doctor.workflows.next_command import credentials_command

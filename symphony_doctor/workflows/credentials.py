@@ -18,7 +18,6 @@ from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.model.stopping import Stopping, stopping
 from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies import system_key
 from symphony_doctor.remedies.access import RepairAccess, temporary_user
@@ -30,6 +29,7 @@ from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.system_key import SystemKey
 from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.reports.stopping import reasons_against
+from symphony_doctor.safety.stopping import Stopping, stopping
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
 from symphony_doctor.sources.request import Request

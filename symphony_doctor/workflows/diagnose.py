@@ -17,9 +17,7 @@ from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
-from symphony_doctor.engine.addressing import Access, with_access, with_files, with_own_credentials, with_services
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.shared_restart import share_restart
 from symphony_doctor.engine.stop_warnings import with_stop_warnings
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
@@ -31,11 +29,13 @@ from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
+from symphony_doctor.sources.host.environment import services_of
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.node_environment import services_of
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.addressing import Access, with_access, with_files, with_own_credentials, with_services
+from symphony_doctor.steps.shared_restart import share_restart
 from symphony_doctor.workflows.gather import observe, observe_or_stop, pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, next_command
 

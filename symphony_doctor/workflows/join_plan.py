@@ -20,9 +20,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.only_copies import lost_with
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.model.prediction import PossibleLoss, Prediction
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.report import Report
@@ -34,6 +32,8 @@ from symphony_doctor.remedies.join_requests import ServerState, StreamRecord, re
 from symphony_doctor.remedies.join_site import JoinAccess, find_endpoint, with_own_data
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.remedies.step_io import connect
+from symphony_doctor.safety.only_copies import lost_with
+from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 from symphony_doctor.safety.preflight import NodeRoom, Room, StreamUse
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address

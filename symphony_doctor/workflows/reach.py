@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.container_commands import pod_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.remedies.access import RepairAccess, log_in
@@ -21,6 +20,7 @@ from symphony_doctor.sources.nats.credentials import Credentials, by_account
 from symphony_doctor.sources.nats.own_users import REPAIR_SUBJECTS
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.containers import pod_of
 from symphony_doctor.workflows.diagnose import services_in
 
 _JOIN_LASTS: Final = 24 * 3600.0

@@ -16,7 +16,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.console.prompts import confirm, confirm_plan
-from symphony_doctor.engine.addressing import for_services
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import Provider
 from symphony_doctor.errors import DoctorError
@@ -45,9 +44,10 @@ from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text, plan_text, restarts_text
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
-from symphony_doctor.sources.discovery.kubernetes import with_containers
+from symphony_doctor.sources.kubernetes.discovery import with_containers
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.addressing import for_services
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge, services_in
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join

@@ -12,21 +12,21 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation, without_sudo
-from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.only_copies import lost_with
 from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
-from symphony_doctor.model.prediction import Prediction
 from symphony_doctor.model.quorum import absent_members
-from symphony_doctor.model.refusal import danger_words
 from symphony_doctor.model.report import Report
-from symphony_doctor.model.stopping import stopping
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import ELECTION
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.plan import PlannedRestart
 from symphony_doctor.reports.stopping import reasons_against
+from symphony_doctor.safety.only_copies import lost_with
+from symphony_doctor.safety.prediction import Prediction
+from symphony_doctor.safety.refusal import danger_words
+from symphony_doctor.safety.stopping import stopping
+from symphony_doctor.steps.container_files import loses_data
 from symphony_doctor.workflows.second_sample import sampled_again
 
 Look = Callable[[], Awaitable[tuple[Report, Cluster]]]

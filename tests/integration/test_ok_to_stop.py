@@ -16,7 +16,7 @@ from nats.js.errors import APIError, ServiceUnavailableError
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.only_copies import OnlyCopy, lost_with
+from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets

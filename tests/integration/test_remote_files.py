@@ -25,13 +25,13 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, UnreachedError
+from symphony_doctor.sources.host.environment import server_environment
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs.parts import tail_of
 from symphony_doctor.sources.node import directory as node_directory
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
-from symphony_doctor.sources.node_environment import server_environment
 from symphony_doctor.sources.observation import NodeFiles
 from symphony_doctor.sources.remote.files import RemoteFiles
 from symphony_doctor.sources.remote.host import SshHost

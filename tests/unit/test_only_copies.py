@@ -14,12 +14,12 @@ from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.jetstream import Consumer, StreamState
-from symphony_doctor.model.only_copies import Holdings, OnlyCopy, lost_with
-from symphony_doctor.model.prediction import PossibleLoss
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.model.stopping import stopping
 from symphony_doctor.remedies.actions.procedure import parameters_of, procedure
 from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
+from symphony_doctor.safety.prediction import PossibleLoss
+from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER, stream_state
 from symphony_doctor.workflows.restart import obstacle

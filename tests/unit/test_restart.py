@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.addressing import for_services
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import Step
 from symphony_doctor.model.cluster import Cluster
@@ -17,15 +16,16 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.kubernetes import Pod, PodMount, is_persistent
 from symphony_doctor.model.plan import PlannedStep
-from symphony_doctor.model.prediction import Prediction
 from symphony_doctor.model.quorum import absent_members
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.reports.plan import PlannedRestart
+from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.addressing import for_services
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.reach import reach_of
 from symphony_doctor.workflows.repair import RepairSetting, look_and_repair

@@ -27,9 +27,9 @@ from symphony_doctor.model.command import SettingChange, on_each
 from symphony_doctor.model.configuration import NatsConfig, Setting
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.next_start import separating_settings
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.remedies.actions._words import RESTART, location_of, meta_views, missing_parameters
+from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.sources.remote.host import split_location
 
 _NATS: Final = "nats.config"

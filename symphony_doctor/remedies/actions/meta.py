@@ -14,7 +14,6 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Replica
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.model.prediction import Prediction
 from symphony_doctor.remedies.actions._words import (
     SETTLE,
     answer_of,
@@ -22,6 +21,7 @@ from symphony_doctor.remedies.actions._words import (
     missing_parameters,
     running_nodes,
 )
+from symphony_doctor.safety.prediction import Prediction
 
 _SILENT = 10.0
 """Seconds after which a leader counts a peer as not heard (raft.go, lost quorum interval)."""

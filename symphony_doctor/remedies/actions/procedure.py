@@ -22,9 +22,9 @@ from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairFailed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange, without_sudo
 from symphony_doctor.model.finding import Remedy, Risk
-from symphony_doctor.model.only_copies import Holdings, OnlyCopy
-from symphony_doctor.model.refusal import danger_words
 from symphony_doctor.remedies.actions.config import edited
+from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
+from symphony_doctor.safety.refusal import danger_words
 
 PROCEDURE: Final = "nodes.procedure"
 

@@ -12,8 +12,8 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import Search, directories_in
 from symphony_doctor.sources.discovery.systemd import units
 from symphony_doctor.sources.files.reading import list_directory, read_file
+from symphony_doctor.sources.host.environment import LocalServers, local_instance
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory
-from symphony_doctor.sources.node_environment import LocalServers, local_instance
 
 _PROGRAM = re.compile(r"symphony(?!-doctor)[\w.-]*")
 _INTERPRETERS = re.compile(r"(java|node|python[\d.]*|sh|bash|env)")

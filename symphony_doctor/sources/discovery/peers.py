@@ -21,10 +21,10 @@ from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon
 from symphony_doctor.sources.discovery.search import FILES, Search
 from symphony_doctor.sources.discovery.systemd import units
 from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
+from symphony_doctor.sources.host.environment import server_directories, server_environment
 from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory, NodeReader
-from symphony_doctor.sources.node_environment import server_directories, server_environment
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SshHost, is_host_name

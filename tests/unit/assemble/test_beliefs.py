@@ -12,8 +12,8 @@ from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import MetaPeer
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import DiskWaits
+from symphony_doctor.sources.host.process_pressure import NO_PROCESS
 from symphony_doctor.sources.observation import Observation, RouteProbe, ServerAnswers
-from symphony_doctor.sources.process_pressure import NO_PROCESS
 from symphony_doctor.testing import OPERATOR, SYSTEM, USER, log
 
 from .builder import OFFLINE, REFUSED, SILENT, answers, assembled, configured, files, nodes, silent

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.addressing import Access, with_access, with_files, with_services
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, EXPORT_CREDENTIALS, Command, Operation, SettingChange
 from symphony_doctor.model.configuration import Setting
@@ -13,6 +12,7 @@ from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.kubernetes import Pod, PodMount
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.steps.addressing import Access, with_access, with_files, with_services
 from symphony_doctor.testing import changed, healthy
 
 ACCESS = Access(("--server", "n1:4222"), ("--node", "/n1"), ("--tlsca", "/ca.pem"), ("--creds", "/sys.creds"))

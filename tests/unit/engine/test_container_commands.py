@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.addressing import for_services
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation, paste_lines
-from symphony_doctor.model.container_commands import container_obstacle
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import Pod, PodMount
+from symphony_doctor.steps.addressing import for_services
+from symphony_doctor.steps.containers import container_obstacle
 from symphony_doctor.testing import healthy
 
 STOP, START, RESTART = (

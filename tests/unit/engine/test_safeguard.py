@@ -11,8 +11,8 @@ from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.jetstream import MetaStore
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.refusal import operations
 from symphony_doctor.model.server import Running
+from symphony_doctor.safety.refusal import operations
 from symphony_doctor.testing import SYSTEM, changed, healthy, installed_checks
 
 NODES = ("node1", "node2", "node3")

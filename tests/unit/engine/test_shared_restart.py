@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from symphony_doctor.engine.shared_restart import share_restart
 from symphony_doctor.model.command import EDITOR, Command, Operation, on_each
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.steps.shared_restart import share_restart
 
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), operation=Operation.RESTART)
 COMPOSE = Command(("docker", "compose", "restart", "symphony"), comment="or Docker", operation=Operation.RESTART)

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.sources.discovery.kubernetes import Kubectl
+from symphony_doctor.sources.kubernetes.discovery import Kubectl
+from symphony_doctor.sources.kubernetes.pod_files import MountedFiles, contents_without_exec
 from symphony_doctor.sources.remote.container_host import ContainerHost
-from symphony_doctor.sources.remote.pod_files import MountedFiles, contents_without_exec
 
 POD = {
     "metadata": {"name": "symphony-0", "namespace": "prod"},

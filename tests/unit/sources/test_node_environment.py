@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.sources.discovery.container import Container
+from symphony_doctor.sources.host.environment import server_environment, services_of
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.node_environment import server_environment, services_of
 
 NODE = "/opt/symphony"
 

@@ -8,9 +8,9 @@ import pytest
 
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.server import CpuThrottling, DiskWaits, MemoryUse
+from symphony_doctor.sources.host.environment import LocalServers
+from symphony_doctor.sources.host.process_pressure import ProcessPressure, local_pressure, remote_pressure
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.node_environment import LocalServers
-from symphony_doctor.sources.process_pressure import ProcessPressure, local_pressure, remote_pressure
 
 NODE = NodeDirectory(Path("/opt/symphony"))
 LIMITS = (

@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.server import CpuThrottling, DiskWaits, MemoryUse
-from symphony_doctor.sources.cgroups import FILES, NOT_IN_ROOT, PRESSURE, disk_percent_of, groups_of, limits_of
 from symphony_doctor.sources.files.reading import list_directory, read_file
+from symphony_doctor.sources.host.cgroups import FILES, NOT_IN_ROOT, PRESSURE, disk_percent_of, groups_of, limits_of
+from symphony_doctor.sources.host.environment import LocalServers, processes_of
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.node_environment import LocalServers, processes_of
 
 WAIT: Final = 2.0
 """Seconds of one wait for a disk from which on it counts."""

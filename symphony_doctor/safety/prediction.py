@@ -27,9 +27,9 @@ from symphony_doctor.model.copies import Copies, Vote, copy_of, is_other_history
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Position, Stream, StreamState, UnusedStore
-from symphony_doctor.model.next_start import configured_system_account, separating_settings
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.safety.next_start import configured_system_account, separating_settings
 
 _CLUSTERED: Final = 2
 """Nodes from which on there is a meta group."""

@@ -12,10 +12,10 @@ from typing import TypeVar
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
-from symphony_doctor.sources.discovery.kubernetes import Kubectl, container_of, get_pod, mounted_contents
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import AccountStreams, Kind, OpenLog, UnreachedError, read_each
 from symphony_doctor.sources.files.reading import too_large
+from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod, mounted_contents
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.files import RemoteFiles
 

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import EDITOR, Command, Operation, shell_line, without_sudo
-from symphony_doctor.model.container_files import edit_command, is_in_container, keeps_name, why_unchangeable
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, STOPPED, Pod
+from symphony_doctor.steps.container_files import edit_command, is_in_container, keeps_name, why_unchangeable
 
 _CHANGES: Final = frozenset({"mv", "cp", "mkdir", "tar", "chown"})
 _READS: Final = frozenset({"ls", "df", "du", "find", "grep", "cat", "awk", "tr", "nc", "ping"})

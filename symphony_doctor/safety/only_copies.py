@@ -13,9 +13,9 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Assignment, Stream
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
-from symphony_doctor.model.prediction import Loss, PossibleLoss, Prediction, StreamKey, held_streams
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
+from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction, StreamKey, held_streams
 
 
 class Content(StrEnum):

@@ -14,7 +14,7 @@ from symphony_doctor.formats.services.kubernetes_objects import PodObject
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.kubernetes import READABLE_VOLUMES, Pod
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
-from symphony_doctor.sources.discovery.kubernetes import Kubectl, container_of, get_pod
+from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod
 from symphony_doctor.sources.remote.container_host import ContainerHost, pod_host
 from symphony_doctor.sources.remote.files import RemoteFiles
 from symphony_doctor.sources.remote.script import Status

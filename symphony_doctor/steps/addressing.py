@@ -17,11 +17,11 @@ from symphony_doctor.model.access import REPAIR_FILE
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import EDITOR, Command, command_of, without_sudo
 from symphony_doctor.model.configuration import Setting
-from symphony_doctor.model.container_commands import in_containers, pod_of
-from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.steps.container_files import loses_data
+from symphony_doctor.steps.containers import in_containers, pod_of
 
 _SYSTEM_SUBJECTS: Final = ("$SYS.", "$JS.API.META.", "$JS.API.SERVER.", "$JS.API.ACCOUNT.PURGE.")
 _LOCAL: Final = frozenset({"context", "--help", "--version"})

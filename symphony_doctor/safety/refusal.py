@@ -9,7 +9,7 @@ from symphony_doctor.model.command import Command, Discard, Operation
 from symphony_doctor.model.copies import Conflict, Cost
 from symphony_doctor.model.finding import join_names
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.prediction import Danger, Forecast, Loss, PossibleLoss
+from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
 
 _MOST_NAMED: Final = 3
 """Streams whose numbers a title shows."""

@@ -22,7 +22,7 @@ from symphony_doctor.formats.services.kubernetes_objects import (
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.kubernetes import IngressRoute, Pod, PodService
 from symphony_doctor.sources.discovery.docker import docker_of
-from symphony_doctor.sources.discovery.kubernetes import Kubectl, container_of, kubectl_of
+from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, kubectl_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost
 

@@ -1,0 +1,1 @@
+"""Evidence from Kubernetes: pods, their files and their ports."""

@@ -1,0 +1,1 @@
+"""Steps of remedies as commands for systemd, Docker Compose and Kubernetes."""
