@@ -7,7 +7,7 @@ it is looked at once more is a fault for the rules to judge; what is another con
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 from typing import Final, TypeAlias
 
@@ -76,6 +76,8 @@ def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> 
     """
     every = tuple(again)
     now = contradictions(every)
+    # two servers of one name have the same ids both times
+    started = {name for name, ids in now.restarted.items() if not ids <= {"", *first.restarted.get(name, ())}}
     moving = {
         server: subject
         for subject, said in now.leaders.items()
@@ -91,7 +93,21 @@ def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> 
         else _unproven(each, restarting)
         if isinstance(each, RouteProbe)
         else each
+        for each in _of_one_start(every, started)
+    )
+
+
+def _of_one_start(every: Sequence[Observation], names: set[str]) -> Iterator[Observation]:
+    """Leave out answers that would make a second node of a server that restarted. Those of a directory stay."""
+    answers = [each for each in every if isinstance(each, ServerAnswers) and each.server_name in names]
+    answers.sort(key=lambda each: (each.directory is not None, each.address, each.server_id or ""))
+    kept = {each.server_name: each.server_id for each in answers}
+    return (
+        each
         for each in every
+        if not isinstance(each, ServerAnswers)
+        or each.directory is not None
+        or kept.get(each.server_name, each.server_id) == each.server_id
     )
 
 
@@ -158,6 +174,8 @@ def _restarted(answers: Iterable[ServerAnswers]) -> dict[str, frozenset[str]]:
             found.add(each.greeting.value.server_id)
             if _is_gone(each.server):
                 found.add("")
+        if isinstance(each.ping, Seen):
+            found.add(each.ping.value.server_id)
     return {name: frozenset(found) for name, found in ids.items() if len(found) > 1}
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.assemble import Scope, assemble
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import JetStream
-from symphony_doctor.model.server import RouteGreeting
+from symphony_doctor.model.server import Ping, RouteGreeting
 from symphony_doctor.sources.contradictions import contradictions, drop_contradictions
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
-from symphony_doctor.testing import healthy
+from symphony_doctor.testing import healthy, judge
 
 LOST = Missing.of(Reason.CONNECTION_LOST, "JSZ", "ConnectionClosedError")
 GONE = Missing.of(Reason.NO_RESPONDER, "JSZ")
@@ -113,6 +115,34 @@ def test_a_server_that_restarts_again_tells_nothing_but_that() -> None:
     assert node2.server.state is State.CONTRADICTORY
     assert isinstance(node2.greeting, Seen), "that it is up is known all the same"
     assert seen_by(found) == [True, False]
+
+
+def other_start(way: str) -> ServerAnswers:
+    """A server that calls itself node1 and has another id: at a second address, or in a response to a ping."""
+    greeting = replace(answers("node1").greeting.get(), server_id="NOTHER")
+    if way == "address":
+        return ServerAnswers("10.0.0.1:4222", greeting=Seen(greeting, "10.0.0.1:4222"))
+    return ServerAnswers("", ping=Seen(Ping("NOTHER", "node1", greeting.version, "c", 0.0, 0.0), "STATZ"))
+
+
+def duplicates(first: list[Observation], again: list[Observation]) -> int:
+    cluster = assemble(drop_contradictions(contradictions(first), again), 0.0, Scope(credentials=True))
+    return len(judge("RT004", cluster).findings)
+
+
+@pytest.mark.parametrize("way", ["address", "ping"])
+def test_a_server_that_restarts_during_the_second_look_is_one_node(way: str) -> None:
+    """Its stop causes an election, which is the reason to look again."""
+    both = [*three("node2", "node2", "node2"), other_start(way)]
+    assert contradictions(both).restarted.keys() == {"node1"}
+    assert duplicates(three("node1", "node2", "node2"), both) == 0
+
+
+@pytest.mark.parametrize("way", ["address", "ping"])
+def test_two_servers_of_one_name_in_both_looks_are_two_nodes(way: str) -> None:
+    both = [*three("node2", "node2", "node2"), other_start(way)]
+    assert duplicates(both, both) == 1
+    assert duplicates(both, [answers("node1", health=GONE), *both[1:]]) == 1
 
 
 def test_a_server_that_is_half_up() -> None:
