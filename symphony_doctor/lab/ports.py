@@ -23,6 +23,8 @@ another one's stopped node.
 _LOWEST = 10240
 _EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _ATTEMPTS = 200
+_used: set[int] = set()
+"""Ports that this process has reserved before. One that is free can be that of a stopped node."""
 
 
 class Reservation:
@@ -58,10 +60,13 @@ class Reservation:
 
 def _bind_one() -> socket.socket:
     lowest, highest = _range()
-    for _ in range(_ATTEMPTS):
-        held = _try_bind(random.randint(lowest, highest) if highest > lowest else 0)  # noqa: S311
-        if held is not None:
-            return held
+    ports = range(lowest, highest + 1)
+    unused = [port for port in ports if port not in _used]
+    for candidates in (unused, ports):
+        for port in random.sample(candidates, min(len(candidates), _ATTEMPTS)):
+            if (held := _try_bind(port)) is not None:
+                _used.add(port)
+                return held
     held = _try_bind(0)
     if held is None:
         raise LabError(f"no free port on {HOST}")

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import socket
+from unittest.mock import Mock
 
 import pytest
 
+from symphony_doctor.lab import ports
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.ports import HOST, RANGE_VARIABLE, Reservation
 
@@ -19,6 +21,16 @@ def test_ports_are_of_the_given_range(monkeypatch: pytest.MonkeyPatch) -> None:
             pass
     with socket.create_server((HOST, held.ports[0])):
         pass
+
+
+def test_a_port_is_reserved_again_only_when_no_other_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The doctor would take the server of another lab, at the port of a stopped node, for a node of this one."""
+    monkeypatch.setattr(ports, "_used", set())
+    monkeypatch.setattr(ports, "_try_bind", lambda port: Mock(getsockname=lambda: (HOST, port)))
+    monkeypatch.setenv(RANGE_VARIABLE, "21000-21019")
+    first, second, third = (set(Reservation(10).ports) for _ in range(3))
+    assert first | second == set(range(21000, 21020))
+    assert third <= first | second
 
 
 @pytest.mark.parametrize("given", ["20000", "20000-", "30000-20000", "0-100", "20000-70000", "a-b"])
