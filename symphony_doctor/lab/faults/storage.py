@@ -30,7 +30,7 @@ _VIEW = "KV_ext_view"
 # Left alone a mirror takes up to 40 s to find its origin; what is silent for longer has none.
 _MIRROR_OLD = 46.0
 _TRIES = 8
-"""An election decides whether copies stay different, and about half of the attempts fail."""
+"""Attempts at replicas that differ: the restore can leave another stream unhealthy (2.12)."""
 
 _LASTS = 5.0
 """Seconds in which servers synchronise a replica, if they do."""
@@ -156,8 +156,7 @@ async def replica_diverged(lab: Lab, node: str | None = None, *, meta: str = "re
     for each in common.names(lab):
         shutil.copytree(lab.node(each).directory / layout.STORAGE, _backup(lab, each))
     try:
-        # The difference lasts only if the restored nodes elect their leader in the term of the messages that they lack.
-        # Otherwise the servers repair the stream, but not the meta group: so all nodes start from the backup again.
+        # servers that repair the stream do not repair the meta group: so all nodes start from the backup again
         for attempt in range(1, _TRIES + 1):
             await _restore_others(lab, name, owner, bucket, meta)
             if await _differs(lab, name, owner.key, bucket):
@@ -181,10 +180,15 @@ async def _restore_others(lab: Lab, name: str, owner: AccountKeys, bucket: str, 
     await lab.wait_healthy()
     async with lab.client(owner.name) as client:
         await buckets.put_records(client, bucket, 40)
+        group = (await buckets.request(client, f"STREAM.INFO.{bucket}"))["cluster"]["raft_group"]
     await lab.wait_healthy()
     await common.stop_all(lab, common.names(lab))
+    # A leader that stops hands over, so the node can be a term ahead. It would then force an election, win it with its
+    # longer log, and repair the stream. With its term, the others elect a leader in a later one, and it cannot win.
+    term = next(_store(lab, name).glob(f"*/_js_/{group}/tav.idx"))
     for other in others:
         _restore(lab, other, keeps_meta=meta == "kept")
+        shutil.copyfile(term, _store(lab, other) / term.relative_to(_store(lab, name)))
     await common.start_all(lab, others)
     async with lab.client(owner.name, others[0]) as client:
         await buckets.put(client, f"$KV.{bucket.removeprefix('KV_')}.after", b"restored", within=30.0)
@@ -233,10 +237,12 @@ async def _differs(lab: Lab, name: str, account: str, bucket: str) -> bool:
     async with lab.system_client() as system:
         try:
             await control.until(complaint, within=60.0, poll=0.5)
+            await asyncio.sleep(_LASTS)
+            # elections of other streams make a server unhealthy for a moment
+            await control.until(complaint, within=30.0, poll=0.5)
         except LabError:
             return False
-        await asyncio.sleep(_LASTS)
-        return await complaint() is None
+        return True
 
 
 def _backup(lab: Lab, name: str) -> Path:
