@@ -47,7 +47,7 @@ from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
 from symphony_doctor.remedies.remote_lock import locked_remotely
 from symphony_doctor.remedies.scaling import AT_ONCE
 from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
-from symphony_doctor.remedies.step_io import Endpoint, StepIO, connect
+from symphony_doctor.remedies.step_io import Compose, Endpoint, StepIO, connect
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.deadline import pause_after
@@ -211,6 +211,7 @@ class Executor(Struct, frozen=True):
     extra: Mapping[str, str] | None = None
     cluster: str = ""
     """name and nodes of the cluster, for the journal"""
+    compose: Compose | None = None
     join: Callable[[Sequence[NodeShell]], Awaitable[str]] | None = None
 
     async def carry_out(self, plan: Plan, agreed: frozenset[str]) -> tuple[Outcome, ...]:
@@ -463,6 +464,7 @@ class Executor(Struct, frozen=True):
             shells=self.reach.shells,
             diagnose=diagnose,
             join=self.join,
+            compose=self.compose,
         )
 
     async def _judge(self, made: Sequence[_Made], before: Diagnosis) -> tuple[list[Outcome], Diagnosis]:

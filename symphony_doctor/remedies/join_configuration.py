@@ -476,3 +476,11 @@ def _with_ui_port(raw: bytes, port: int | None, file: str) -> bytes:
         return replace_value(raw, SYMPHONY, _UI, str(port))
     except (FormatError, JsonEditError) as error:
         raise InputError(f"{file}: cannot set network.uiport: {error}") from None
+
+
+async def compose_files(shells: Sequence[NodeShell], members: int) -> list[dict[str, bytes]]:
+    """Return the changed files of each node by path, if all get the identity of the first ``members`` nodes."""
+    files = await read_nodes(shells, {})
+    names = [each.config.server_name for each in files[:members] if each.config is not None]
+    planned = plan_nodes(files, members=frozenset(name.value for name in names if name is not None))
+    return [dict(each.changes()) for each in planned]

@@ -27,7 +27,6 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.report import Report
 from symphony_doctor.remedies import files
 from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.join_configuration import plan_nodes, read_nodes
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.sources.deadline import Deadline, describe_connection_error, format_address
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
@@ -54,6 +53,10 @@ class Endpoint(Struct, frozen=True):
     """the pod whose port is forwarded for the connection"""
 
 
+Compose = Callable[[Sequence[NodeShell], int], Awaitable[Sequence[Mapping[str, bytes]]]]
+"""Returns the changed files of each node by path. The number is how many of the first nodes keep their identity."""
+
+
 class StepIO(Connection):
     """The hands of one step (see ``model.action.Hands``).
 
@@ -76,6 +79,7 @@ class StepIO(Connection):
         shells: Mapping[str, NodeShell] | None = None,
         diagnose: Callable[[], Awaitable[Report]] | None = None,
         join: Callable[[Sequence[NodeShell]], Awaitable[str]] | None = None,
+        compose: Compose | None = None,
     ) -> None:
         super().__init__(client, seconds)
         self._record = record
@@ -89,6 +93,7 @@ class StepIO(Connection):
         self._shells = shells or {}
         self._diagnose = diagnose
         self._join = join
+        self._compose = compose
 
     @property
     def now(self) -> float:
@@ -114,10 +119,9 @@ class StepIO(Connection):
         """Compose the files that a node gets with the identity of another one."""
         members = [source, *(name for name in self._shells if name != source and name not in replaced)]
         names = [*members, *sorted(replaced)]
-        files = await read_nodes([self.node(name) for name in names], {})
-        known = [each.config.server_name for each in files[: len(members)] if each.config is not None]
-        planned = plan_nodes(files, members=frozenset(name.value for name in known if name is not None))
-        return dict(planned[names.index(node)].changes())
+        if self._compose is None:
+            raise RepairRefused("the configuration of a node cannot be composed here")
+        return (await self._compose([self.node(name) for name in names], len(members)))[names.index(node)]
 
     async def join(self, nodes: Sequence[str]) -> str:
         """Make a cluster of nodes that keeps the data of the first one."""

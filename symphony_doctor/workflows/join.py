@@ -36,7 +36,8 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.join_plan import JoinPlan, check_plan, on_disk, plan_join
+from symphony_doctor.workflows.join_checks import check_plan
+from symphony_doctor.workflows.join_plan import JoinPlan, on_disk, plan_join
 from symphony_doctor.workflows.join_text import loss_lines, plan_lines, some, wrapped
 from symphony_doctor.workflows.rules import load_rules
 
@@ -105,7 +106,9 @@ async def _begin(
     request: JoinRequest, last: JoinRecord | None, file: RecordFile, known: Secrets, tell: Tell, agrees: Agrees
 ) -> int:
     """Plan a new join, and do as much of it as is wanted. It takes over the keys that the ``last`` one has left."""
-    plan = await plan_join(request.shells, request.addresses, request.access, known, request.replaced)
+    plan = await plan_join(
+        request.shells, request.addresses, request.access, lambda each: observe(each, known), request.replaced
+    )
     for line in plan_lines(plan, request.mark):
         tell(line)
     await check_plan(plan, known)

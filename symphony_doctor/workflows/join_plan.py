@@ -6,24 +6,20 @@ Nothing is changed here. Whatever is uncertain raises an error that says what is
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from pathlib import Path, PurePosixPath
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.evidence import Evidence, Missing, Seen
-from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
-from symphony_doctor.model.report import Report
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.remedies.join_configuration import NodeFiles, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.remedies.join_memory import NamedLoss, refilled, restart_losses, with_refills
@@ -35,19 +31,14 @@ from symphony_doctor.remedies.step_io import connect
 from symphony_doctor.safety.only_copies import lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 from symphony_doctor.safety.preflight import NodeRoom, Room, StreamUse
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address
-from symphony_doctor.sources.files.delegating_files import DelegatingFiles
-from symphony_doctor.sources.files.file_system import FileSystem, Kind
-from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.gather import cluster_of, gather, observe
-from symphony_doctor.workflows.rules import choose, load_rules
 
-_FAMILIES: Final = ("CF", "ID", "RT")
 _FORGETS_NUMBERED: Final = re.compile(r"2\.10\.")
 """Versions that restore no message of a stream with first_seq: measured with 2.10.26, and not with 2.11.11."""
+
+Observe = Callable[[Request], Awaitable[Cluster]]
+"""Gathers the evidence of a request."""
 
 
 class JoinPlan(Struct, frozen=True):
@@ -81,7 +72,7 @@ async def plan_join(
     shells: Sequence[NodeShell],
     addresses: Mapping[str, str],
     access: JoinAccess | None,
-    known: Secrets,
+    observe: Observe,
     replaced: Sequence[str] = (),
 ) -> JoinPlan:
     """Look at all nodes and plan. Raises ``UsageError`` or ``InputError`` for what stands in the way."""
@@ -92,7 +83,7 @@ async def plan_join(
     members = _members(files, state, leader, replaced)
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size, inherits = 0, False
-    cluster = await _look(nodes if state.leader else nodes[:1], access, known)
+    cluster = await _look(nodes if state.leader else nodes[:1], access, observe)
     streams = with_refills(streams, refilled(cluster))
     if state.leader:
         _must_be_healthy(cluster, replaced)
@@ -263,7 +254,7 @@ async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
                 raise InputError(f"{node.name}: {path} does not exist. Install a certificate for this node first")
 
 
-async def _look(nodes: Sequence[PlannedNode], access: JoinAccess, known: Secrets) -> Cluster:
+async def _look(nodes: Sequence[PlannedNode], access: JoinAccess, observe: Observe) -> Cluster:
     """Observe the cluster of the primary."""
     request = Request(
         directories=tuple(replace(each.shell.place, name=each.name) for each in nodes if each.is_member),
@@ -273,7 +264,7 @@ async def _look(nodes: Sequence[PlannedNode], access: JoinAccess, known: Secrets
         tls=access.tls,
         read_logs=False,
     )
-    return await observe(request, known)
+    return await observe(request)
 
 
 def _must_be_healthy(cluster: Cluster, replaced: Sequence[str]) -> None:
@@ -346,62 +337,3 @@ async def _held(node: PlannedNode, streams: Iterable[StreamRecord], *, inherits:
             f"{unique[0][1]}. Move the directory away if they are not needed, or choose the other node as the primary"
         )
     return len(held)
-
-
-# --- the planned files, judged by the rules --------------------------------------------------------------------------
-
-
-class _PlannedFiles(DelegatingFiles):
-    """The files of a node with those that are planned in their places."""
-
-    def __init__(self, files: FileSystem, planned: Mapping[str, bytes]) -> None:
-        super().__init__(files)
-        self._planned = planned
-        self._directories = {str(parent) for path in planned for parent in PurePosixPath(path).parents}
-        """the node's own directory may not exist yet"""
-
-    def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
-        content = self._planned.get(str(path))
-        return Seen(content, str(path)) if content is not None else super().read_file(path, limit)
-
-    def exists(self, path: Path | str) -> bool:
-        return str(path) in self._planned or str(path) in self._directories or super().exists(path)
-
-    def kind(self, path: Path | str) -> Kind | None:
-        if str(path) in self._planned:
-            return "file"
-        return "directory" if str(path) in self._directories else super().kind(path)
-
-
-class _PlannedHosts(NodeHosts):
-    def __init__(self, nodes: Iterable[PlannedNode], environment: Mapping[str, str]) -> None:
-        super().__init__(environment)
-        self._planned = {each.shell.place.place: dict(each.changes()) for each in nodes}
-
-    def files(self, node: NodeDirectory) -> FileSystem:
-        return _PlannedFiles(super().files(node), self._planned.get(node.place, {}))
-
-
-async def check_plan(plan: JoinPlan, known: Secrets) -> None:
-    """Judge the planned configuration by the rules on files. Raises ``InputError`` with what they would report."""
-    places = tuple(replace(each.shell.place, name=each.name) for each in plan.nodes)
-    environment = plan.nodes[0].shell.environment
-    request = Request(directories=places, network=False, environment=environment, read_logs=False)
-    rules = choose(load_rules(()), _FAMILIES, ())
-
-    async def judge(hosts: NodeHosts) -> Report:
-        try:
-            return diagnose(rules, cluster_of(await gather(request, known, hosts)))
-        finally:
-            await hosts.close()
-
-    before = await judge(NodeHosts(environment))
-    after = await judge(_PlannedHosts(plan.nodes, environment))
-    present = {(each.code, each.finding.title) for each in before.findings}
-    found = [
-        f"{each.code} {each.finding.title}"
-        for each in after.findings
-        if each.severity >= Severity.ERROR and (each.code, each.finding.title) not in present
-    ]
-    if found:
-        raise InputError(f"the planned configuration has errors: {'; '.join(found)}. Nothing was changed")

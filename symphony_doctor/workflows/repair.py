@@ -31,6 +31,7 @@ from symphony_doctor.remedies import system_key
 from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undone, endpoints_of, locked_for
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
+from symphony_doctor.remedies.join_configuration import compose_files
 from symphony_doctor.remedies.join_site import JoinAccess
 from symphony_doctor.remedies.journal import Journal, default_directory
 from symphony_doctor.remedies.lock import locked
@@ -146,6 +147,7 @@ def executor_of(
         extra=extra_parameters(repair_options),
         cluster=cluster_title(cluster),
         join=join_nodes,
+        compose=compose_files,
     )
 
 

@@ -10,7 +10,6 @@ import pytest
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.remedies.join_requests import ServerState, StreamRecord
 from symphony_doctor.safety.preflight import AccountRoom, Room
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.workflows import join_plan
 
 from .test_join_record import planned_nodes
@@ -42,5 +41,5 @@ def test_the_plan_counts_reservations_as_the_version_of_the_server_does(
     monkeypatch.setattr(join_plan, "refilled", lambda _: ())
     monkeypatch.setattr(Room, "of_cluster", lambda _: room)
     shells = [each.shell for each in planned_nodes(tmp_path)]
-    plan = asyncio.run(join_plan.plan_join(shells, {}, object(), Secrets(bytes(16))))  # type: ignore[arg-type]
+    plan = asyncio.run(join_plan.plan_join(shells, {}, object(), nothing))  # type: ignore[arg-type]
     assert {name for _, name in plan.limited} == limited
