@@ -115,7 +115,7 @@ def command(
         ssh://node3/opt/symphony
       symphony-doctor join node1 node2 node3 --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.remedies.join_site import JoinAccess
+    from symphony_doctor.join.site import JoinAccess
     from symphony_doctor.remedies.journal import default_directory
     from symphony_doctor.remedies.node_shell import NodeShell
     from symphony_doctor.sources.nats.credentials import by_account, checked_tls, creds_file

@@ -25,7 +25,7 @@ from symphony_doctor.formats.nats.jwt_change import (
 from symphony_doctor.formats.nats.jwt_trust import Validity, validity
 from symphony_doctor.model.action import Access
 from symphony_doctor.remedies.access import LIFETIME, temporary_user
-from symphony_doctor.remedies.join_requests import RequestFailed
+from symphony_doctor.remedies.jetstream_requests import RequestFailed
 from symphony_doctor.remedies.resolvers import Copies, push, read_copies
 from symphony_doctor.sources.nats.credentials import Credentials
 

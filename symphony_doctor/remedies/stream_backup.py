@@ -14,7 +14,7 @@ import nats.errors
 from nats.aio.client import Client
 
 from symphony_doctor.remedies.files import synchronise, write_all
-from symphony_doctor.remedies.join_requests import RequestFailed, ask_jetstream
+from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
 
 _PART: Final = 128 * 1024
 _ANSWER: Final = 30.0

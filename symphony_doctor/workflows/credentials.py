@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import nkey
+from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -35,7 +36,6 @@ from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.join_text import wrapped
 from symphony_doctor.workflows.reach import reach_of, shells_of
 from symphony_doctor.workflows.repair import cluster_title
 from symphony_doctor.workflows.restart import caught_up, obstacle

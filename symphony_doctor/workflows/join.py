@@ -12,15 +12,15 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import DoctorError, UsageError
-from symphony_doctor.model.command import confirmation
-from symphony_doctor.model.finding import Severity
-from symphony_doctor.remedies.join_configuration import PlannedNode, plan_nodes, read_nodes
-from symphony_doctor.remedies.join_memory import NamedLoss, refilled
-from symphony_doctor.remedies.join_record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile, unfinished
-from symphony_doctor.remedies.join_replicas import ReadRoom
-from symphony_doctor.remedies.join_site import JoinAccess, JoinFailed, Site, Tell, with_own_data
-from symphony_doctor.remedies.join_steps import Join
-from symphony_doctor.remedies.join_undo import (
+from symphony_doctor.join.configuration import PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.join.memory import NamedLoss, refilled
+from symphony_doctor.join.plan import JoinPlan, on_disk, plan_join
+from symphony_doctor.join.record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile, unfinished
+from symphony_doctor.join.replicas import ReadRoom
+from symphony_doctor.join.site import JoinAccess, JoinFailed, Site, Tell, with_own_data
+from symphony_doctor.join.steps import Join
+from symphony_doctor.join.text import loss_lines, plan_lines, some, wrapped
+from symphony_doctor.join.undo import (
     REMOVAL,
     leave,
     losses_of_undo,
@@ -29,6 +29,8 @@ from symphony_doctor.remedies.join_undo import (
     stop_unused_nodes,
     withdraw,
 )
+from symphony_doctor.model.command import confirmation
+from symphony_doctor.model.finding import Severity
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.safety.preflight import Room
@@ -37,8 +39,6 @@ from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join_checks import check_plan
-from symphony_doctor.workflows.join_plan import JoinPlan, on_disk, plan_join
-from symphony_doctor.workflows.join_text import loss_lines, plan_lines, some, wrapped
 from symphony_doctor.workflows.rules import load_rules
 
 _HEALTHY_WITHIN = 60.0

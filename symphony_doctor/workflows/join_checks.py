@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError
+from symphony_doctor.join.configuration import PlannedNode
+from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
-from symphony_doctor.remedies.join_configuration import PlannedNode
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import FileSystem, Kind
@@ -21,7 +22,6 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import cluster_of, gather
-from symphony_doctor.workflows.join_plan import JoinPlan
 from symphony_doctor.workflows.rules import choose, load_rules
 
 _FAMILIES: Final = ("CF", "ID", "RT")

@@ -21,6 +21,8 @@ from symphony_doctor.engine.providers import Provider
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.join.configuration import compose_files
+from symphony_doctor.join.site import JoinAccess
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
@@ -31,8 +33,6 @@ from symphony_doctor.remedies import system_key
 from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undone, endpoints_of, locked_for
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
-from symphony_doctor.remedies.join_configuration import compose_files
-from symphony_doctor.remedies.join_site import JoinAccess
 from symphony_doctor.remedies.journal import Journal, default_directory
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell, shell_of

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.join.record import FOLDER, Phase
 from symphony_doctor.lab import sample_data
-from symphony_doctor.remedies.join_record import FOLDER, Phase
 from tests.integration.servers import NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, site, variants
 from tests.untidy.commands import NODES, Done

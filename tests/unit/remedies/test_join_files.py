@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.cli import main
-from symphony_doctor.formats.nats.join_config import NodeNetwork, joining_config, without_tag
+from symphony_doctor.join.configuration import read_config
+from symphony_doctor.join.nats_config import NodeNetwork, joining_config, without_tag
+from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.identity import Identity, create_identity
 from symphony_doctor.lab.layout import NodeAddress
-from symphony_doctor.remedies.join_configuration import read_config
-from symphony_doctor.remedies.join_record import JoinRecord, Kept, Phase, RecordFile
 
 
 @pytest.fixture(scope="module")

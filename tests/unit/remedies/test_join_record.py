@@ -14,19 +14,19 @@ import pytest
 from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor.join.configuration import PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.join.memory import NamedLoss, restart_losses
+from symphony_doctor.join.plan import JoinPlan
+from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
+from symphony_doctor.join.replicas import recorded, vanished
+from symphony_doctor.join.site import JoinFailed, Site
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.remedies.account_logins import AccountLogins
-from symphony_doctor.remedies.join_configuration import PlannedNode, plan_nodes, read_nodes
-from symphony_doctor.remedies.join_memory import NamedLoss, restart_losses
-from symphony_doctor.remedies.join_record import JoinRecord, Phase, RecordFile
-from symphony_doctor.remedies.join_replicas import recorded, vanished
-from symphony_doctor.remedies.join_requests import ServerState, StreamRecord
-from symphony_doctor.remedies.join_site import JoinFailed, Site
+from symphony_doctor.remedies.jetstream_requests import ServerState, StreamRecord
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.workflows import join as workflow
-from symphony_doctor.workflows.join_plan import JoinPlan
 
 from .test_join_files import write
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.join import plan as join_plan
 from symphony_doctor.model.identity import Tier
-from symphony_doctor.remedies.join_requests import ServerState, StreamRecord
+from symphony_doctor.remedies.jetstream_requests import ServerState, StreamRecord
 from symphony_doctor.safety.preflight import AccountRoom, Room
-from symphony_doctor.workflows import join_plan
 
 from .test_join_record import planned_nodes
 

@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.errors import InputError
-from symphony_doctor.remedies.join_memory import restart_losses
-from symphony_doctor.remedies.join_record import Phase, RecordFile
-from symphony_doctor.remedies.join_requests import ConsumerRecord, ServerState, StreamRecord
-from symphony_doctor.remedies.join_state import ChangedMeanwhile, as_stopped, assets, digests, write_state
+from symphony_doctor.join.memory import restart_losses
+from symphony_doctor.join.record import Phase, RecordFile
+from symphony_doctor.join.state import ChangedMeanwhile, as_stopped, assets, digests, write_state
+from symphony_doctor.remedies.jetstream_requests import ConsumerRecord, ServerState, StreamRecord
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 

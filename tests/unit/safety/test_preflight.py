@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.join.configuration import read_config
 from symphony_doctor.model.identity import Tier
-from symphony_doctor.remedies.join_configuration import read_config
 from symphony_doctor.safety.preflight import (
     SMALL,
     AccountRoom,

@@ -15,14 +15,13 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
-from symphony_doctor.formats.nats.join_config import without_tag
-from symphony_doctor.remedies.join_configuration import NATS, PlannedNode
-from symphony_doctor.remedies.join_memory import create_again, stream_info
-from symphony_doctor.remedies.join_record import Phase
-from symphony_doctor.remedies.join_replicas import ReadRoom, Replication
-from symphony_doctor.remedies.join_requests import StreamRecord
-from symphony_doctor.remedies.join_site import JoinFailed, Site
-from symphony_doctor.remedies.join_state import (
+from symphony_doctor.join.configuration import NATS, PlannedNode
+from symphony_doctor.join.memory import create_again, stream_info
+from symphony_doctor.join.nats_config import without_tag
+from symphony_doctor.join.record import Phase
+from symphony_doctor.join.replicas import ReadRoom, Replication
+from symphony_doctor.join.site import JoinFailed, Site
+from symphony_doctor.join.state import (
     ChangedMeanwhile,
     as_stopped,
     assets,
@@ -31,6 +30,7 @@ from symphony_doctor.remedies.join_state import (
     restore_missing,
     write_state,
 )
+from symphony_doctor.remedies.jetstream_requests import StreamRecord
 
 _LOOKS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""

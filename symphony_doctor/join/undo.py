@@ -9,12 +9,9 @@ from typing import Final
 
 from nats.aio.client import Client
 
-from symphony_doctor.model.action import RepairFailed
-from symphony_doctor.model.scaling_mark import mark_of
-from symphony_doctor.remedies import scaling
-from symphony_doctor.remedies.join_memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
-from symphony_doctor.remedies.join_record import Phase
-from symphony_doctor.remedies.join_replicas import (
+from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
+from symphony_doctor.join.record import Phase
+from symphony_doctor.join.replicas import (
     ReadRoom,
     compare_with_earlier,
     ledger_of,
@@ -23,9 +20,12 @@ from symphony_doctor.remedies.join_replicas import (
     vanished,
     without_room,
 )
-from symphony_doctor.remedies.join_requests import StreamRecord, ask_jetstream, read_state, read_streams
-from symphony_doctor.remedies.join_site import JoinFailed, Site, together, with_own_data
-from symphony_doctor.remedies.join_state import read_metafiles, restore_missing
+from symphony_doctor.join.site import JoinFailed, Site, together, with_own_data
+from symphony_doctor.join.state import read_metafiles, restore_missing
+from symphony_doctor.model.action import RepairFailed
+from symphony_doctor.model.scaling_mark import mark_of
+from symphony_doctor.remedies import scaling
+from symphony_doctor.remedies.jetstream_requests import StreamRecord, ask_jetstream, read_state, read_streams
 from symphony_doctor.remedies.ledger import Ledger, read_full, take_record
 from symphony_doctor.safety.ledger import Record
 

@@ -20,7 +20,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
-from symphony_doctor.remedies.join_requests import (
+from symphony_doctor.remedies.jetstream_requests import (
     ConsumerRecord,
     RequestFailed,
     ServerState,

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
+from symphony_doctor.join.memory import NamedLoss, obstacle, volatile
+from symphony_doctor.join.site import with_own_data
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.remedies.join_memory import NamedLoss, obstacle, volatile
-from symphony_doctor.remedies.join_site import with_own_data
 
 if TYPE_CHECKING:
-    from symphony_doctor.workflows.join_plan import JoinPlan
+    from symphony_doctor.join.plan import JoinPlan
 
 _FAST: Final = 200 * 1024 * 1024
 """Bytes a second that a disk copies at least, for an estimate."""

@@ -13,13 +13,8 @@ from msgspec import Struct
 from nats.aio.client import Client
 
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
-from symphony_doctor.model.command import confirmation
-from symphony_doctor.model.evidence import Missing
-from symphony_doctor.model.raft import peer_id
-from symphony_doctor.remedies.account_logins import AccountLogins
-from symphony_doctor.remedies.join_configuration import NodeFiles, PlannedNode
-from symphony_doctor.remedies.join_memory import (
+from symphony_doctor.join.configuration import NodeFiles, PlannedNode
+from symphony_doctor.join.memory import (
     bring_back,
     carry_out,
     hold,
@@ -28,8 +23,13 @@ from symphony_doctor.remedies.join_memory import (
     volatile,
     with_refills,
 )
-from symphony_doctor.remedies.join_record import JoinRecord, Kept, Phase, RecordFile
-from symphony_doctor.remedies.join_requests import (
+from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
+from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.command import confirmation
+from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.remedies.account_logins import AccountLogins
+from symphony_doctor.remedies.jetstream_requests import (
     ServerState,
     StreamRecord,
     ask_jetstream,

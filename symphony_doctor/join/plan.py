@@ -13,6 +13,10 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.join.configuration import NodeFiles, PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
+from symphony_doctor.join.replicas import without_room
+from symphony_doctor.join.site import JoinAccess, find_endpoint, with_own_data
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -21,11 +25,7 @@ from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.remedies.join_configuration import NodeFiles, PlannedNode, plan_nodes, read_nodes
-from symphony_doctor.remedies.join_memory import NamedLoss, refilled, restart_losses, with_refills
-from symphony_doctor.remedies.join_replicas import without_room
-from symphony_doctor.remedies.join_requests import ServerState, StreamRecord, read_all_streams, read_state
-from symphony_doctor.remedies.join_site import JoinAccess, find_endpoint, with_own_data
+from symphony_doctor.remedies.jetstream_requests import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.remedies.step_io import connect
 from symphony_doctor.safety.only_copies import lost_with

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.first_meta_state import GROUP, Asset, StreamAssets
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.remedies.join_memory import placeholder
-from symphony_doctor.remedies.join_requests import ConsumerRecord, StreamRecord
+from symphony_doctor.join.memory import placeholder
+from symphony_doctor.remedies.jetstream_requests import ConsumerRecord, StreamRecord
 from symphony_doctor.remedies.node_shell import NodeShell
 
 _SECONDS: Final = 600.0

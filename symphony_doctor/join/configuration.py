@@ -19,9 +19,9 @@ from symphony_doctor.formats.json_edit import JsonEditError, replace_value
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT
 from symphony_doctor.formats.nats.config import parse
 from symphony_doctor.formats.nats.edit import EditError, source_at
-from symphony_doctor.formats.nats.join_config import NodeNetwork, clustered_config, joining_config, with_host
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import NOT_JSON, FormatError
+from symphony_doctor.join.nats_config import NodeNetwork, clustered_config, joining_config, with_host
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.remedies.node_shell import NodeShell

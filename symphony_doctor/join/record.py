@@ -21,7 +21,7 @@ from symphony_doctor.errors import InputError, JournalError, UsageError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.remedies.files import synchronise, write_all
-from symphony_doctor.remedies.join_requests import StreamRecord
+from symphony_doctor.remedies.jetstream_requests import StreamRecord
 from symphony_doctor.sources.files.reading import read_file
 
 FOLDER = "joins"
