@@ -71,10 +71,12 @@ def python_facts(thing: object, name: str) -> Iterator[str]:
         yield from (
             f"{name}.{key} is not None" for key, kind in thing.__annotations__.items() if "| None" not in str(kind)[-6:]
         )
-    for key in vars(thing):
+    owners = [each for each in reversed(thing.__mro__) if each.__module__.startswith(("symphony_doctor", "tests"))]
+    members = {key: value for each in owners for key, value in vars(each).items()}
+    for key, value in members.items():
         if (
             not key.startswith("_")
-            and not isinstance(vars(thing)[key], enum.Enum)
+            and not isinstance(value, enum.Enum)
             and key not in getattr(thing, "__members__", ())
         ):
             member = getattr(thing, key, None)

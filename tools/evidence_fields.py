@@ -40,7 +40,7 @@ def _classes() -> dict[str, type]:
             continue
         found[each.__name__] = each
         names = {word for _, kind, _ in _members(each) for word in re.findall(r"\w+", kind)}
-        module = vars(inspect.getmodule(each))
+        module = {name: value for owner in each.__mro__[::-1] for name, value in vars(inspect.getmodule(owner)).items()}
         left += [module[name] for name in sorted(names) if inspect.isclass(module.get(name))]
     return found
 
@@ -59,8 +59,14 @@ def _section(name: str, described: type) -> str:
 
 
 def _members(described: type) -> Iterator[tuple[str, str, str]]:
-    """Yield name, type or value, and docstring of each public member, in the order of the source."""
-    body: list[Any] = list(_definitions(inspect.getsourcefile(described) or "")[described.__name__].body)
+    """Yield name, type or value, and docstring of each public member, in the order of the source, inherited last."""
+    body: list[Any] = [
+        each
+        for owner in described.__mro__
+        if owner.__module__.startswith(_DESCRIBED)
+        for each in _definitions(inspect.getsourcefile(owner) or "")[owner.__name__].body
+        if owner is described or getattr(each, "name", "") != "__init__"
+    ]
     for at, each in enumerate(body):
         if isinstance(each, ast.FunctionDef) and each.name == "__init__":
             yield f"{described.__name__}({_parameters(each.args)})", described.__name__, "Make one."
