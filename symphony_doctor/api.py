@@ -122,13 +122,8 @@ from symphony_doctor.safety.next_start import (
     missing_certificates,
     separating_settings,
 )
-from symphony_doctor.safety.prediction import (
-    Prediction,
-    StreamKey,
-    former_system_account,
-    held_streams,
-    will_be_clustered,
-)
+from symphony_doctor.safety.node_store import StreamKey, former_system_account, held_streams, will_be_clustered
+from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling
 from symphony_doctor.steps.container_files import keeps_name
 from symphony_doctor.steps.containers import pod_of, start_pod

@@ -15,7 +15,8 @@ from symphony_doctor.model.jetstream import Assignment, Stream
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
-from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction, StreamKey, held_streams
+from symphony_doctor.safety.node_store import StreamKey, held_streams
+from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 
 
 class Content(StrEnum):

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss, StreamKey
+from symphony_doctor.safety.node_store import StreamKey
+from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
 from symphony_doctor.safety.refusal import objection
 
 ROOT = Path(__file__).parents[2]

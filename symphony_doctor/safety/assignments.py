@@ -1,0 +1,264 @@
+"""The peers and streams that the meta group knows, and the streams on disk that it does not know."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+from typing import Final
+
+from msgspec.structs import astuple
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.jetstream import Assignment, MetaStore
+from symphony_doctor.model.quorum import quorum_of
+from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.safety.node_store import (
+    StreamKey,
+    changes_system_account,
+    held_streams,
+    meta_store,
+    will_be_clustered,
+)
+
+_ACCOUNT_KEY: Final = re.compile(r"A[A-Z2-7]{55}")
+"""The public key of an account; in a cluster without an operator, accounts have names."""
+
+
+class Assignments:
+    """The part of a ``Prediction`` that reads the meta group, from the servers and from their disks."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @cached_property
+    def assignments(self) -> Mapping[StreamKey, Assignment] | None:
+        """Streams that a meta group knows: by its newest state on any disk, and by the servers that answer.
+
+        Nodes of several identities have a meta group each. ``None`` where nothing is known.
+        """
+        newest: dict[str, MetaStore] = {}
+        for node in self._cluster.nodes:
+            store = meta_store(node)
+            if isinstance(store, Seen) and store.value.assignments is not None:
+                best = newest.setdefault(store.value.system_account, store.value)
+                if store.value.index > best.index:
+                    newest[store.value.system_account] = store.value
+        if not newest and not self._all_answer and not self._all_begin_anew:
+            return None
+        found = {
+            StreamKey(each.account, each.stream): each for store in newest.values() for each in store.assignments or ()
+        }
+        return found | self._live_assignments()
+
+    @cached_property
+    def _all_answer(self) -> bool:
+        return all(isinstance(node.jetstream, Seen) for node in self._cluster.nodes)
+
+    @cached_property
+    def _all_begin_anew(self) -> bool:
+        """Tell whether no store that was read has a meta group: the next start makes a new one."""
+        metas = [meta_store(node) for node in self._cluster.nodes]
+        return any(isinstance(node.store, Seen) for node in self._cluster.nodes) and all(
+            isinstance(meta, Missing) and meta.is_absence for meta in metas
+        )
+
+    @cached_property
+    def is_complete(self) -> bool:
+        """Tell whether every stream of the meta group is known: a disk that is behind the leader does not tell."""
+        if self._all_answer:
+            return True
+        stores = [
+            node
+            for node in self._cluster.nodes
+            if isinstance(meta := meta_store(node), Seen) and meta.value.assignments is not None
+        ]
+        return any(node.is_up or not self._has_leader for node in stores)
+
+    @cached_property
+    def _disks_tell(self) -> bool:
+        """Tell whether the streams of the meta group were read from the disk of a node that follows its leader."""
+        return any(
+            isinstance(meta := meta_store(node), Seen)
+            and meta.value.assignments is not None
+            and self._is_answering(node.name)
+            for node in self._cluster.nodes
+        )
+
+    @cached_property
+    def unassigned(self) -> Mapping[str, tuple[StreamKey, ...]]:
+        """Streams on the disk of each node that no meta group ever knew: deleted at the next start with a leader."""
+        # a key without a name stands for the streams of an account that were not read in time
+        keys = {node.name: (key for key in self._unassigned_on(node) if key.name) for node in self._cluster.nodes}
+        found = {name: tuple(sorted(each, key=astuple)) for name, each in keys.items()}
+        return {name: streams for name, streams in found.items() if streams}
+
+    @cached_property
+    def _by_server_name(self) -> Mapping[str, Node]:
+        return {node.peer_name: node for node in self._cluster.nodes}
+
+    @cached_property
+    def _peers(self) -> Mapping[str, Node]:
+        return {self.peer(node.name): node for node in self._cluster.nodes}
+
+    @cached_property
+    def node_names(self) -> frozenset[str]:
+        """The names of the nodes: what is asked about can be a peer id as well."""
+        return frozenset(node.name for node in self._cluster.nodes)
+
+    def peer_name(self, peer: str) -> str:
+        """Return the server name of a peer, as a meta leader knows it or as the other names suggest, else its id."""
+        replicas = (
+            replica
+            for node in self._cluster.nodes
+            if isinstance(node.jetstream, Seen) and node.jetstream.value.meta is not None
+            for replica in node.jetstream.value.meta.replicas
+            if replica.has_name and peer in {replica.peer, peer_id(replica.name)}
+        )
+        told = next(replicas, None)
+        return told.name if told is not None else name_of_peer(peer, self._by_server_name) or peer
+
+    def peer(self, name: str) -> str:
+        """Return the peer id of a node; a name that is not a node's or a former peer's counts as an id."""
+        node = self._cluster.node(name)
+        if node is not None:
+            return peer_id(node.peer_name)
+        # a server that restarted without its peers knows their ids alone
+        metas = (meta.value for each in self._cluster.nodes if isinstance(meta := meta_store(each), Seen))
+        return peer_id(name) if any(peer_id(name) in meta.peers for meta in metas) else name
+
+    def _is_answering(self, name: str) -> bool:
+        node = self._cluster.node(name)
+        return node is not None and isinstance(node.jetstream, Seen)
+
+    @cached_property
+    def _has_leader(self) -> bool:
+        """Tell whether a leader is followed: one whose peers are gone stays the leader for some seconds."""
+        quorum = quorum_of(self._cluster)
+        up = [node for node in self._cluster.nodes if node.name in quorum.members and not node.is_down]
+        metas = (node.jetstream.value.meta for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
+        # only the meta leader lists the streams of an account
+        is_listed = any(
+            state.replicas
+            for each in self._cluster.listings
+            if isinstance(each.streams, Seen)
+            for state in each.streams.value
+        )
+        return len(up) >= quorum.needed and (is_listed or any(meta is not None and meta.leader for meta in metas))
+
+    def _live_assignments(self) -> dict[StreamKey, Assignment]:
+        found: dict[StreamKey, Assignment] = {}
+        for stream in self._cluster.streams:
+            state = stream.state
+            if state is None or not state.raft_group:
+                continue
+            names = (state.leader, *(replica.name for replica in state.replicas if replica.has_name))
+            peers = {*map(peer_id, filter(None, names)), *(replica.peer for replica in state.replicas if replica.peer)}
+            if not stream.by_leader:
+                peers |= set(map(self.peer, stream.listed_by))  # a server leaves itself out
+            found[StreamKey(stream.account, stream.name)] = Assignment(
+                stream.account,
+                stream.name,
+                stream.config.num_replicas,
+                stream.config.storage,
+                tuple(sorted(peers)),
+                is_mirror=stream.config.mirror is not None,
+            )
+        return found
+
+    def _unassigned_on(self, node: Node) -> Iterator[StreamKey]:
+        if not will_be_clustered(node, self._cluster):
+            return
+        is_settled = self._is_settled(node) and node.name not in self._new_meta_groups
+        served = [each for each in node.jetstream.get().streams if not each.raft_group] if is_settled else []
+        unloaded = self._unloaded_on(node) if is_settled else frozenset()
+        if is_settled and not served and not unloaded:
+            return  # nearly always
+        known = self.assignments
+        meta = meta_store(node)
+        if known is None:
+            return  # the state of the meta group cannot be read: unknown, not a loss
+        if node.name in self._new_meta_groups:
+            yield from held_streams(node)
+            return
+        if is_settled:
+            # a server names no Raft group for a stream of one replica, whether it is assigned or not: the disks tell
+            keys = (
+                StreamKey(each.account, each.config.name)
+                for each in served
+                if each.config.is_file and (each.config.num_replicas > 1 or self._disks_tell)
+            )
+            yield from (key for key in keys if key not in known)
+            yield from (key for key in unloaded if key not in known and not self._is_unknown_account(key.account))
+            return
+        before: set[StreamKey] = set()
+        if isinstance(meta, Seen):
+            if meta.value.assignments is None and meta.value.is_new:
+                pass
+            elif meta.value.assignments is None and not self.is_complete:
+                return
+            # what this node knew and the newest state does not was deleted on purpose while the node was down
+            before = {StreamKey(each.account, each.stream) for each in meta.value.assignments or ()}
+        elif not meta.is_absence:
+            return
+        yield from (
+            key
+            for key in held_streams(node)
+            if key not in known and key not in before and not self._is_unknown_account(key.account)
+        )
+
+    def _unloaded_on(self, node: Node) -> frozenset[StreamKey]:
+        """Return the streams on a disk whose account has none on any server: one that became known after the start.
+
+        The server loads them at its next start. Of other accounts a stream may have been deleted a moment ago.
+        """
+        if not self._disks_tell:
+            return frozenset()
+        return frozenset(key for key in held_streams(node) if key.account not in self._served_accounts)
+
+    @cached_property
+    def _served_accounts(self) -> frozenset[str]:
+        return frozenset(
+            each.account
+            for node in self._cluster.nodes
+            if isinstance(node.jetstream, Seen)
+            for each in node.jetstream.value.streams
+        )
+
+    def _is_unknown_account(self, account: str) -> bool:
+        """Tell whether no node has the JWT of an account: a server neither loads nor deletes its streams."""
+        known = self._known_accounts
+        return known is not None and account not in known and _ACCOUNT_KEY.fullmatch(account) is not None
+
+    @cached_property
+    def _known_accounts(self) -> frozenset[str] | None:
+        """Accounts that any node knows; ``None`` where this cannot be said of every node whose files were read."""
+        found: set[str] = set()
+        for node in self._cluster.nodes:
+            if node.directory is None and isinstance(node.accounts, Missing):
+                continue
+            if isinstance(node.accounts, Missing) or not node.accounts.value:
+                return None
+            found |= node.accounts.value
+            if isinstance(node.system_account, Seen):
+                found.add(node.system_account.value)
+            if isinstance(node.preload, Seen):
+                found.update(each.account for each in node.preload.value)
+        return frozenset(found)
+
+    @cached_property
+    def _new_meta_groups(self) -> frozenset[str]:
+        """Running nodes whose nats.config names another system account: a majority of them starts a new meta group."""
+        found = frozenset(node.name for node in self._cluster.nodes if changes_system_account(node))
+        return found if len(found) >= self._cluster.majority else frozenset()
+
+    def _is_settled(self, node: Node) -> bool:
+        """Tell whether a server follows the meta leader: while it recovers, no stream has its group yet."""
+        return (
+            isinstance(node.jetstream, Seen)
+            and node.jetstream.value.meta is not None
+            and bool(node.jetstream.value.meta.leader)
+            and isinstance(node.health, Seen)
+            and node.health.value.ok
+        )

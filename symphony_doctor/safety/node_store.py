@@ -1,0 +1,187 @@
+"""The store of one node: its streams, and whether the next start uses it under the same name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.jetstream import MetaStore, UnusedStore
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.safety.next_start import configured_system_account
+
+_CLUSTERED: Final = 2
+"""Nodes from which on there is a meta group."""
+
+_SEVERAL: Final = 2
+"""Streams that are missed at once where a store was replaced."""
+
+YOUNG: Final = 15.0
+"""Seconds after which a new stream has its leader, and its directories on all nodes."""
+
+
+class StreamKey(Struct, frozen=True, order=True, gc=False):
+    """A stream by the public key of its account and its own name."""
+
+    account: str
+    name: str
+
+
+def held_streams(node: Node) -> frozenset[StreamKey]:
+    """Return the streams on the disk of a node: by their directories, else by its server.
+
+    Where nats.config names another store than the one that its server uses, the directories are not its own.
+    """
+    if isinstance(node.stream_directories, Seen) and store_change(node) is None and not is_elsewhere(node):
+        return stream_directories(node)
+    if isinstance(node.jetstream, Seen):
+        return frozenset(
+            StreamKey(each.account, each.config.name) for each in node.jetstream.value.streams if each.config.is_file
+        )
+    return frozenset()
+
+
+def stream_directories(node: Node) -> frozenset[StreamKey]:
+    """Return the streams that have a directory with files in the configured store."""
+    directories = node.stream_directories.value if isinstance(node.stream_directories, Seen) else ()
+    return frozenset(StreamKey(each.account, each.name) for each in directories if not each.is_empty)
+
+
+def unused_stores(node: Node) -> tuple[UnusedStore, ...]:
+    """Return the stores of a node that its configuration does not name."""
+    return node.store.value.unused if isinstance(node.store, Seen) else ()
+
+
+def is_elsewhere(node: Node) -> bool:
+    """Tell whether a running server has none of the streams that the store of its nats.config holds.
+
+    A server loads at its start whatever its store holds of accounts that it knows. So it started with another
+    directory: a relative path counts from where the server works, and a volume may have been replaced.
+    """
+    if not isinstance(node.jetstream, Seen) or not isinstance(node.accounts, Seen) or node.jetstream.lacking:
+        return False
+    if not node.jetstream.value.enabled or not isinstance(node.health, Seen) or not node.health.value.ok:
+        return False
+    loaded = {key for key in stream_directories(node) if key.account in node.accounts.value}
+    served = {StreamKey(each.account, each.config.name) for each in node.jetstream.value.streams}
+    return len(loaded) >= _SEVERAL and not loaded & served
+
+
+def tells_streams(node: Node) -> bool:
+    """Tell whether it is known which streams a node has on its disk.
+
+    A directory without a store may be a copy of the configuration alone, unless the node is known to be down.
+    """
+    directories = node.stream_directories
+    return isinstance(directories, Seen) or (directories.is_absence and node.is_down)
+
+
+def will_be_clustered(node: Node, cluster: Cluster) -> bool:
+    """Tell whether the next start of a node makes it a member of a meta group: by its nats.config, else as it runs."""
+    if isinstance(node.nats_config, Seen) and node.nats_config.value.lacking("cluster.routes") is None:
+        block = node.nats_config.value.cluster
+        return block is not None and bool(block.routes)
+    if isinstance(node.jetstream, Seen):
+        return node.jetstream.value.meta is not None
+    return cluster.size >= _CLUSTERED
+
+
+def store_change(node: Node) -> tuple[str, str] | None:
+    """Return the store that a running server uses and the one that its nats.config names, where they differ.
+
+    Where no server answers it is the store with streams beside an empty one. A relative path, on either side, is
+    compared by its end: the server's working directory is unknown.
+    """
+    if not isinstance(node.nats_config, Seen):
+        return None
+    if not isinstance(node.jetstream, Seen):
+        return None if node.is_up else _stopped_change(node)
+    used = node.jetstream.value.store_dir
+    block = node.nats_config.value.jetstream
+    if not used or block is None or block.store_dir is None:
+        return None
+    # the server appends its own folder (jetstream.go, EnableJetStream)
+    configured = f"{block.store_dir.value.rstrip('/')}/jetstream"
+    is_same = _normal(used) == _normal(configured)
+    if not configured.startswith("/"):
+        is_same = f"/{_normal(used)}".endswith(f"/{_normal(configured)}")
+    elif not used.startswith("/"):
+        is_same = f"/{_normal(configured)}".endswith(f"/{_normal(used)}")
+    return _replaced(node, used) if is_same else (used, configured)
+
+
+def _replaced(node: Node, used: str) -> tuple[str, str] | None:
+    """Tell whether another directory took the place of the one that a running server uses: by a link or a mount."""
+    if isinstance(node.store, Missing) or isinstance(node.stream_directories, Missing) or node.stream_directories.value:
+        return None
+    served = {(each.account, each.config.name) for each in node.jetstream.get().streams if each.config.is_file}
+    if len(served) < _SEVERAL or node.store.value.accounts:
+        return None
+    former = [
+        each.path for each in node.store.value.unused if served & {(it.account, it.stream) for it in each.streams}
+    ]
+    return (former[0] if former else used, used)
+
+
+def _stopped_change(node: Node) -> tuple[str, str] | None:
+    if isinstance(node.store, Missing) or not node.store.value.unused:
+        return None
+    directories = node.stream_directories
+    is_empty = not directories.value if isinstance(directories, Seen) else directories.is_absence
+    largest = max(node.store.value.unused, key=lambda each: len(each.streams))
+    return (largest.path, node.store.value.path) if is_empty else None
+
+
+def is_no_peer(node: Node) -> bool:
+    """Tell whether the state of the meta group on the disk of a node does not know its server."""
+    meta = node.store.value.meta if isinstance(node.store, Seen) else None
+    return isinstance(meta, Seen) and bool(meta.value.peers) and peer_id(node.peer_name) not in meta.value.peers
+
+
+def is_renamed(node: Node) -> bool:
+    """Tell whether a running server gets another name at its next start."""
+    if not isinstance(node.server, Seen) or not isinstance(node.nats_config, Seen):
+        return False
+    configured = node.nats_config.value.server_name
+    running = node.server.value.server_name
+    if configured is None and node.nats_config.value.lacking("server_name") is not None:
+        return False
+    if configured is None:
+        # without a name it is called by its id, which is a new one at each start
+        return running == node.server.value.server_id
+    return bool(running) and configured.value != running
+
+
+def former_system_account(node: Node) -> str | None:
+    """Return the account whose meta group a node was in, where its next start begins a new one."""
+    if changes_system_account(node):
+        return node.server.get().system_account
+    return node.store.value.former_system_account if isinstance(node.store, Seen) else None
+
+
+def changes_system_account(node: Node) -> bool:
+    """Tell whether the next start of a running server uses a system account that its store does not have."""
+    if not isinstance(node.server, Seen) or not isinstance(node.nats_config, Seen) or isinstance(node.store, Missing):
+        return False
+    configured = configured_system_account(node.nats_config.value)
+    running = node.server.value.system_account
+    return bool(running and configured) and configured != running and configured not in node.store.value.accounts
+
+
+def _normal(path: str) -> str:
+    parts: list[str] = []
+    for part in path.split("/"):
+        if part == "..":
+            del parts[-1:]
+        elif part not in {"", "."}:
+            parts.append(part)
+    return "/".join(parts)
+
+
+def meta_store(node: Node) -> Seen[MetaStore] | Missing:
+    """Return the state of the meta group on the disk of a node."""
+    if isinstance(node.store, Missing):
+        return node.store
+    return node.store.value.meta
