@@ -17,7 +17,7 @@ REPAIR_FILE: Final = "repair.creds"
 
 
 class Means(StrEnum):
-    """A way to learn the state of the servers, the best first."""
+    """A way to query the state of the servers, in order of preference."""
 
     SYSTEM_CREDENTIALS = "system credentials"
     SYSTEM_SEED = "system seed"
@@ -28,14 +28,14 @@ class Means(StrEnum):
 
     @property
     def is_system(self) -> bool:
-        """Tell whether it is a user of the system account."""
+        """Tell whether this means is a user of the system account."""
         return self in {Means.SYSTEM_CREDENTIALS, Means.SYSTEM_SEED}
 
 
 class UsedAccess(Struct, frozen=True):
-    """A means that a run has used. ``source`` is the file that it came from, ``account`` the public key of a user's.
+    """A means that a run has used. ``source`` is its file, and ``account`` the public key of the user's account.
 
-    ``failure`` is why credentials that were given could not be used.
+    ``failure`` is the reason why the supplied credentials could not be used.
     """
 
     means: Means

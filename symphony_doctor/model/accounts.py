@@ -1,4 +1,4 @@
-"""Accounts: the files of a resolver, and what is known of an account across the cluster."""
+"""Accounts: the JWT files of a resolver, and the newest claims of each account in the cluster."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ _UNREAD = frozenset(map(str, (State.TIMED_OUT, State.INTERRUPTED, State.DENIED, 
 class AccountFile(Struct, frozen=True):
     """``<account public key>.jwt`` in a node's resolver directory. ``size`` in bytes.
 
-    Of a file that was listed and not read, ``token`` is a ``Flaw`` whose reason is the ``State`` of the evidence;
-    ``Seen.lacking`` says why.
+    If the file was listed but not read, ``token`` is a ``Flaw`` whose reason is the ``State`` of the evidence.
+    ``Seen.lacking`` has the cause.
     """
 
     name: str
@@ -25,23 +25,23 @@ class AccountFile(Struct, frozen=True):
     def account(self) -> str:
         """Return the account's public key, by the file's name."""
         key = self.name.removesuffix(".jwt")
-        # the text that is there already: of tens of thousands on every node that is much
+        # reuse the token's string to save memory: each node can have tens of thousands of files
         return self.token.subject if isinstance(self.token, Token) and self.token.subject == key else key
 
     @property
     def is_unread(self) -> bool:
-        """Tell whether the file is there and its content is unknown: nothing may be said against its JWT."""
+        """Tell whether the file exists but was not read, so that no check may report its JWT as invalid."""
         return isinstance(self.token, Flaw) and self.token.reason in _UNREAD
 
     def path(self, directory: str) -> str:
-        """Return where it is in a resolver's directory, which is where the evidence of it is from."""
+        """Return the path of the file in a resolver's directory, for use in evidence."""
         return f"{directory}/{self.name}"
 
 
 class Account(Struct, frozen=True):
     """An account of the cluster with its newest valid claims, whichever node or server has them.
 
-    ``source`` is what was read or asked: a resolver's directory with the name of the ``file`` in it, or a request.
+    ``source`` is the origin of the claims: a resolver's directory that contains ``file``, or a request.
     """
 
     key: str
@@ -52,5 +52,5 @@ class Account(Struct, frozen=True):
 
     @property
     def where(self) -> str:
-        """Return where the claims are from, as evidence names it."""
+        """Return the file or the request that the claims come from."""
         return f"{self.source}/{self.file}" if self.file else self.source

@@ -1,4 +1,4 @@
-"""TLS certificates: what a port shows, and what a file that nats.config names holds."""
+"""TLS certificates that ports present, and those in the files that nats.config names."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ class Port(StrEnum):
 class Certificate(Struct, frozen=True):
     """A certificate's public content. Times are Unix seconds; ``digest`` is SHA-256 of it, in hex.
 
-    ``names`` are what it is valid for: DNS names and IP addresses (subject alternative names; the common
-    name counts for nothing). Of a certificate of which a server told only the end, ``names`` are unknown:
-    ``None``. ``refused_roles`` are those of a TLS connection, server and client, that its extended key usage excludes.
+    ``names`` are the subject alternative names: DNS names and IP addresses. The common name is ignored. ``names`` is
+    ``None`` if a server reported only the expiry. ``refused_roles`` are the TLS roles, server and client, that the
+    extended key usage excludes.
     """
 
     subject: str
@@ -36,7 +36,7 @@ class Certificate(Struct, frozen=True):
     refused_roles: tuple[str, ...] = ()
 
     def is_valid_for(self, host: str) -> bool:
-        """Tell whether a client that dials ``host`` accepts its names; true where they are not known."""
+        """Tell whether a client that dials ``host`` accepts the certificate's names; true if they are unknown."""
         if self.names is None:
             return True
         address = _address(host)
@@ -47,9 +47,9 @@ class Certificate(Struct, frozen=True):
 
 
 class Signer(Struct, frozen=True):
-    """A certificate that signs others: its name, and the id of its key in hex, empty where that is unknown.
+    """A certificate that signs others: its name, and its key id in hex (empty if unknown).
 
-    ``not_after`` is its end in Unix seconds, where the certificate itself was read.
+    ``not_after`` is its expiry in Unix seconds, if the certificate itself was read.
     """
 
     name: str
@@ -58,7 +58,7 @@ class Signer(Struct, frozen=True):
 
 
 class RouteTrust(Struct, frozen=True):
-    """The certificate that a node shows on its routes, and the CA certificates that it accepts there.
+    """The certificate that a node presents on its routes, and the CA certificates that it accepts there.
 
     ``signers`` signed the certificates in the file; the certificate itself counts as one. ``accepted`` are in the file
     ``authorities``.
@@ -70,7 +70,7 @@ class RouteTrust(Struct, frozen=True):
     accepted: tuple[Signer, ...]
 
     def accepts(self, other: RouteTrust) -> bool:
-        """Tell whether the node accepts the certificate of another one, unless a certificate has expired."""
+        """Tell whether this node accepts the route certificate of ``other``. Expiry is not checked."""
         return any(map(other.is_signed_by, self.accepted))
 
     def is_signed_by(self, authority: Signer) -> bool:
@@ -82,10 +82,10 @@ class RouteTrust(Struct, frozen=True):
 
 
 class PortCertificate(Struct, frozen=True):
-    """The certificate of one port of a node; absent where the port is known to have no TLS.
+    """The certificate of one port of a node; absent if the port is known to have no TLS.
 
-    ``where`` is ``host:port``, a file, or ``VARZ``. ``live`` tells one that a port showed from one that a
-    file holds, which the server may not have loaded yet.
+    ``where`` is ``host:port``, a file, or ``VARZ``. ``live`` is true if a port presented the certificate. It is false
+    for a certificate from a file, which the server may not have loaded yet.
     """
 
     port: Port
@@ -97,7 +97,7 @@ class PortCertificate(Struct, frozen=True):
 class CertificateFile(Struct, frozen=True):
     """``tls.cert_file`` of one block of nats.config, and where it is written.
 
-    ``holds_key`` tells that the same file is named as the key's: it is not opened. ``authorities`` is ``tls.ca_file``.
+    With ``holds_key``, the same file is also the key file, so it is not opened. ``authorities`` is ``tls.ca_file``.
     """
 
     port: Port
@@ -118,7 +118,7 @@ class ClientTls(Struct, frozen=True):
 
 
 def _covers(pattern: str, host: str) -> bool:
-    """Match as TLS clients do: an asterisk stands for the first label alone."""
+    """Match a host name as TLS clients do: a wildcard covers only the first label."""
     if pattern == host:
         return True
     first, _, rest = host.partition(".")

@@ -1,4 +1,4 @@
-"""A rule as data: its function and the metadata beside it."""
+"""A check as data: its function and its metadata."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ class Same(Flag):
     NODES = auto()
     """at least one node in common"""
     ACCOUNT = auto()
-    """the account of its subject is the other's account"""
+    """the subject of one finding belongs to the account of the other"""
     SUBJECT = auto()
-    """the very same subject"""
+    """the same subject"""
 
 
 class Because(Struct, frozen=True):
-    """A finding of ``code`` explains this rule's finding if they share ``same``.
+    """A possible root cause: a finding of ``code`` explains this check's finding if they share ``same``.
 
-    Where these are set, it does so only with a subject of ``kind``, and with ``severity`` or worse.
+    If ``kind`` or ``severity`` is set, the cause must have a subject of that kind, and at least that severity.
     """
 
     code: str
@@ -43,18 +43,18 @@ class Because(Struct, frozen=True):
 
 
 class Parameter(Struct, frozen=True):
-    """A threshold of a rule that can be set from outside, with its default."""
+    """A configurable threshold of a check, with its default."""
 
     name: str
     default: int | float
 
 
 class Check(Struct, frozen=True):
-    """A rule: a pure function of the snapshot and all that is said about it.
+    """A check: a pure function of the snapshot, with its metadata.
 
-    ``title`` is the first line of the function's docstring and ``explanation`` the whole of it;
-    ``origin`` names the distribution or the directory the rule came from, stamped by the loader.
-    Raises ``ValueError`` where a field cannot be right: annotations do not bind the rules of others.
+    ``title`` is the first line of the function's docstring, and ``explanation`` the whole docstring. The loader sets
+    ``origin`` to the distribution or the directory of the check. Raises ``ValueError`` for an invalid field, because
+    third-party checks may ignore the annotations.
     """
 
     code: str
@@ -68,14 +68,14 @@ class Check(Struct, frozen=True):
     parameters: tuple[Parameter, ...]
     origin: str = ""
     transient: bool = False
-    """a cluster that starts may show it for some minutes, and it passes by itself"""
+    """its findings are normal for some minutes while a cluster starts"""
     protects_data: bool = False
-    """it warns of a loss of data: its findings stand above all others"""
+    """it warns of data loss, so its findings are listed first"""
     compares: bool = False
-    """it needs all nodes: that it finds nothing on some of them proves nothing of these"""
+    """it compares all nodes, so a pass on only some of them proves nothing"""
 
     def __post_init__(self) -> None:
-        """Look at every field that the engine and the reports rely on."""
+        """Validate every field that the engine and the reports rely on."""
         fault = _fault(self)
         if fault is not None:
             raise ValueError(fault)
@@ -86,13 +86,13 @@ class Check(Struct, frozen=True):
 
 
 def is_of_family(code: str, family: str) -> bool:
-    """Tell whether a check's code is ``family`` with nothing but digits behind it: ACME001 is no code of AC."""
+    """Tell whether a check's code is ``family`` followed only by digits: ACME001 is not in the family AC."""
     rest = code.removeprefix(family)
     return code.startswith(family) and (not rest or (bool(family) and rest.isdigit()))
 
 
 def fault_in_identity(code: str, name: str) -> str | None:
-    """Return why a check cannot have this code or this name; ``None`` where it can."""
+    """Return the reason why a check's code or name is invalid; ``None`` if both are valid."""
     if not _matches(_CODE, code):
         return f"check code {code!r}: expected capital letters and three digits, such as XY001"
     if not _matches(_NAME, name):
@@ -101,7 +101,7 @@ def fault_in_identity(code: str, name: str) -> str | None:
 
 
 def _fault(rule: Check) -> str | None:
-    """Return the first thing about a rule that cannot be right."""
+    """Return the error message for the first invalid field of a check; ``None`` if all are valid."""
     fault = fault_in_identity(rule.code, rule.name)
     if fault is not None:
         return fault

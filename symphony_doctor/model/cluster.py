@@ -1,4 +1,4 @@
-"""The frozen snapshot: nodes with their evidence, and what follows from all of them together."""
+"""The immutable snapshot of a cluster: its nodes with their evidence, and the values derived from all nodes."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ from symphony_doctor.model.services import ClusterInfo, Ui
 
 
 class Kind(StrEnum):
-    """The kinds of evidence; each is the field of the same name: of ``Node``, or of ``Cluster`` for CLUSTER_KINDS."""
+    """The kinds of evidence. Each names a field of ``Node``, or of ``Cluster`` if it is in ``CLUSTER_KINDS``."""
 
     SYMPHONY_CONFIG = "symphony_config"
     NATS_CONFIG = "nats_config"
@@ -102,10 +102,9 @@ ONE_SAMPLE = Missing.of(Reason.ONE_SAMPLE)
 class ConfiguredRoute(Struct, frozen=True):
     """A route that a node is configured with.
 
-    ``targets`` are the names of the node at that address: none where no node of the cluster is there,
-    several where it is one of them and cannot be told which. ``probe`` is what answered a connection from
-    where the doctor runs, and ``certificate`` what it showed: absent where there is no TLS. ``is_foreign`` tells that
-    a server of another cluster is there.
+    ``targets`` are the names of the nodes that can be at the address: none if it is not a node's address, several if it
+    is ambiguous. ``probe`` is the response to a connection from the doctor's machine. ``certificate`` is the one that
+    the port presented; it is absent without TLS. ``is_foreign`` is true for a server of another cluster.
     """
 
     address: str
@@ -117,7 +116,7 @@ class ConfiguredRoute(Struct, frozen=True):
 
 
 class HeldStream(Struct, frozen=True, gc=False):
-    """A stream that a node holds, by its server (``state``), by its directory, or only by the meta group's log."""
+    """A stream on a node, known from its server (``state``), its directory, or only the meta group's log."""
 
     account: str
     config: StreamConfig
@@ -126,12 +125,11 @@ class HeldStream(Struct, frozen=True, gc=False):
 
 
 class Node(Struct, frozen=True, metaclass=Version1Arguments):
-    """A member of the cluster: what its files, its server and the network say of it.
+    """A node of the cluster, with the evidence from its files, its server and the network.
 
-    The first block is gathered as it is, the second is merged by ``assemble`` from all sources:
-    which one is believed where they differ is written there. ``known_from`` names the sources that
-    name this node as a member: ``files``, ``nats``, ``routes``. ``directory`` is where its files were read, with the
-    host where that is another one.
+    The fields up to ``resolver_accounts`` are raw evidence. ``assemble`` merges most others from all sources, and
+    defines which source wins a conflict. ``known_from`` lists the sources that name this node: ``files``, ``nats``,
+    ``routes``. ``directory`` is the place where its files were read, with the host if that is remote.
     """
 
     name: str
@@ -142,7 +140,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
     symphony_config: Evidence[SymphonyConfig] = NOT_ASKED
     """settings and identities in symphony.config"""
     nats_config: Evidence[NatsConfig] = NOT_ASKED
-    """single settings of it may be unknown: see ``configured``"""
+    """the parsed nats.config; single settings may be unknown: see ``configured``"""
     account_files: Evidence[tuple[AccountFile, ...]] = NOT_ASKED
     """account JWTs in the directory of the resolver"""
     stream_directories: Evidence[tuple[StreamDirectory, ...]] = NOT_ASKED
@@ -154,7 +152,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
     routes: Evidence[tuple[Route, ...]] = NOT_ASKED
     """open routes to other servers (ROUTEZ)"""
     jetstream: Evidence[JetStream] = NOT_ASKED
-    """limits, usage and streams by the server (JSZ)"""
+    """limits, usage and streams that the server reports (JSZ)"""
     meta_group: Evidence[MetaGroup] = NOT_ASKED
     """peers and leader of the meta group (RAFTZ)"""
     health: Evidence[Health] = NOT_ASKED
@@ -185,7 +183,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
     account_claims: Evidence[tuple[Account, ...]] = NOT_ASKED
     """the same accounts with their JWTs"""
     streams: Evidence[tuple[HeldStream, ...]] = NOT_ASKED
-    """streams that the node has, by its server or on its disk"""
+    """streams that the node's server reports, or that are on its disk"""
     listeners: Evidence[Listeners] = NOT_ASKED
     """addresses and ports that clients and load balancers use"""
     log: Evidence[tuple[Log, ...]] = NOT_ASKED
@@ -215,7 +213,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
     """name, version and clock of the server, as it reports them to an ordinary account (STATZ)"""
 
     def configured(self, *keys: str) -> Evidence[NatsConfig]:
-        """Return nats.config; missing where one of the settings, such as ``jetstream.max_mem``, is unknown."""
+        """Return nats.config, or ``Missing`` if one of the settings, such as ``jetstream.max_mem``, is unknown."""
         found = self.nats_config
         return (found.value.lacking(*keys) or found) if isinstance(found, Seen) else found
 
@@ -230,7 +228,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
 
     @property
     def working_directory(self) -> str | None:
-        """Return the directory that relative paths of nats.config count from, where it is known."""
+        """Return the base directory of relative paths in nats.config; ``None`` if it is unknown."""
         block = self.nats_config.value.jetstream if isinstance(self.nats_config, Seen) else None
         relative = posixpath.normpath(block.store_dir.value) if block and block.store_dir else ""
         store = self.store.value.path if isinstance(self.store, Seen) else ""
@@ -241,7 +239,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
 
     @property
     def peer_name(self) -> str:
-        """Return the name that other servers know it by; a node known by its peers alone is named as they do."""
+        """Return the node's server name, which its peers use; the node's name if the server name is unknown."""
         return self.server_name.value if isinstance(self.server_name, Seen) else self.name
 
     @property
@@ -251,7 +249,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
 
     @property
     def is_down(self) -> bool:
-        """Tell whether the node's server is known to be down: not the same as not known to be up."""
+        """Tell whether the node's server is known to be down. False if its state is unknown."""
         return isinstance(self.running, Seen) and not self.running.value.up
 
     @property
@@ -266,11 +264,10 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
 
 
 class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
-    """Everything that was seen of a cluster at ``observed_at`` (Unix seconds).
+    """The snapshot of a cluster at ``observed_at`` (Unix seconds).
 
-    ``streams``, ``accounts`` and ``symphony_account`` follow from the nodes' evidence: streams sorted by account and
-    name, accounts by key.
-    ``symphony_account`` is the account that owns the system buckets, ``None`` where it is not known.
+    ``streams``, ``accounts`` and ``symphony_account`` are derived from the nodes' evidence. Streams are sorted by
+    account and name, accounts by key. ``symphony_account`` owns the system buckets; it is ``None`` if unknown.
     """
 
     observed_at: float
@@ -286,13 +283,13 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
     """the claims of the credentials files that were given, each with its path"""
 
     earlier: Evidence[Cluster] = ONE_SAMPLE
-    """what the same servers said some seconds before, and nothing else"""
+    """an earlier sample, with only the responses of the same servers some seconds before"""
 
     foreign_servers: tuple[ForeignServer, ...] = ()
-    """servers of another cluster that nodes have routes to: no members, and counted nowhere"""
+    """servers of another cluster that nodes have routes to; they do not count as nodes"""
 
     unseen: tuple[str, ...] = ()
-    """addresses that were asked for, do not answer and are of no node: why, in a sentence each"""
+    """one sentence for each requested address that does not respond and belongs to no node"""
 
     access: tuple[UsedAccess, ...] = ()
     """how the state of the servers was obtained, the best means first"""
@@ -305,24 +302,24 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
         return next((node for node in self.nodes if node.name == name), None)
 
     def stream(self, account: str, name: str) -> Stream | None:
-        """Return the stream of that name in an account, without looking at all of them."""
+        """Return the stream of that name in an account, by binary search."""
         at = bisect_left(self.streams, (account, name), key=lambda each: (each.account, each.name))
         found = self.streams[at] if at < len(self.streams) else None
         return found if found is not None and (found.account, found.name) == (account, name) else None
 
     def account(self, key: str) -> Account | None:
-        """Return the account with that public key, without looking at all of them."""
+        """Return the account with that public key, by binary search."""
         at = bisect_left(self.accounts, key, key=lambda each: each.key)
         return self.accounts[at] if at < len(self.accounts) and self.accounts[at].key == key else None
 
     @property
     def size(self) -> int:
-        """Return the number of members, up or not."""
+        """Return the number of nodes, up or not."""
         return len(self.nodes)
 
     @property
     def majority(self) -> int:
-        """Return the quorum of the members: ``size // 2 + 1``."""
+        """Return the majority of the nodes: ``size // 2 + 1``."""
         return self.size // 2 + 1
 
 

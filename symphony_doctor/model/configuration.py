@@ -1,4 +1,4 @@
-"""Configuration files of a node, as values with their places; secrets stand as fingerprints."""
+"""The configuration files of a node, as values with their locations. Fingerprints replace the secrets."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from symphony_doctor.model.identity import Flaw, Located, Preloaded, SeedReferen
 
 
 class Setting(Struct, frozen=True):
-    """One leaf of a configuration: its path of keys, its value for display and comparison, its place.
+    """One leaf of a configuration: its path of keys, its value and its location.
 
-    ``shown`` is the value in one canonical spelling; of a secret it is the fingerprint alone.
+    ``shown`` is the value in canonical spelling, for display and comparison. For a secret it is the fingerprint.
     """
 
     path: tuple[str, ...]
@@ -37,19 +37,19 @@ class SymphonyConfig(Struct, frozen=True):
     seeds: tuple[SeedReference, ...]
     ui_port: int | None
     fingerprints: str = ""
-    """names the key that the secrets' fingerprints were made with: only those of one key can be compared"""
+    """identifies the key of the secrets' fingerprints; only fingerprints made with the same key can be compared"""
 
     @property
     def has_identity(self) -> bool:
-        """Tell whether an operator or account identity stands in the file."""
+        """Tell whether the file contains a JWT or a seed of an operator or an account."""
         return bool(self.tokens or self.seeds)
 
 
 class UnknownSetting(Struct, frozen=True):
     """A setting whose value cannot be resolved: ``source`` is the variable, or the file that could not be included.
 
-    Of such a file ``path`` is the block that includes it, () at the top level: every key there is unknown but those in
-    ``known``, which are set after it.
+    For an included file, ``path`` is the including block, or () at the top level. Every key in that block is unknown,
+    except those in ``known``, which are set after the include.
     """
 
     path: tuple[str, ...]
@@ -59,11 +59,11 @@ class UnknownSetting(Struct, frozen=True):
 
     @property
     def is_block(self) -> bool:
-        """Tell whether this is all that an included file may set."""
+        """Tell whether a whole block is unknown, because an included file could not be read."""
         return self.source.startswith("include ")
 
     def concerns(self, path: tuple[str, ...]) -> bool:
-        """Tell whether the setting at a path, or one below it, is unknown by this."""
+        """Tell whether this makes the setting at ``path``, or one below it, unknown."""
         shared = min(len(self.path), len(path))
         if self.path[:shared] != path[:shared]:
             return False
@@ -71,7 +71,7 @@ class UnknownSetting(Struct, frozen=True):
 
 
 class Listen(Struct, frozen=True):
-    """A listening address as configured: ``host`` is ``None`` where all interfaces are meant."""
+    """A configured listening address. ``host`` is ``None`` for all interfaces."""
 
     host: str | None
     port: int
@@ -79,7 +79,7 @@ class Listen(Struct, frozen=True):
 
 
 class MonitoringListen(Struct, frozen=True):
-    """The HTTP monitoring port. ``host`` is ``None`` where all interfaces are meant."""
+    """The HTTP monitoring port. ``host`` is ``None`` for all interfaces."""
 
     host: str | None
     port: int
@@ -112,7 +112,7 @@ class ClusterBlock(Struct, frozen=True):
 
 
 class JetStreamBlock(Struct, frozen=True):
-    """The ``jetstream`` block: limits in bytes, ``None`` where they are left to the server."""
+    """The ``jetstream`` block. Limits are in bytes, ``None`` if the server chooses them."""
 
     enabled: bool
     store_dir: Located[str] | None
@@ -131,9 +131,9 @@ class ResolverBlock(Struct, frozen=True):
 
 
 class ConfigProblem(Struct, frozen=True):
-    """Something in a file that parses and that the server refuses all the same.
+    """A setting that has valid syntax but that the server rejects.
 
-    ``since`` is the first version that refuses it, such as ``2.12``; empty where every one does. ``key`` is
+    ``since`` is the first version that rejects it, such as ``2.12``; empty for all versions. ``key`` is
     ``server_name``, ``cluster.name`` or ``system_account``, if that setting is the problem.
     """
 
@@ -143,7 +143,7 @@ class ConfigProblem(Struct, frozen=True):
     key: str = ""
 
     def concerns(self, version: str | None) -> bool:
-        """Tell whether a server of this version refuses it; one of unknown version does."""
+        """Tell whether a server of this version rejects the setting; true if the version is unknown."""
         if not self.since or version is None:
             return True
         return _release(version) >= _release(self.since)
@@ -154,7 +154,7 @@ def _release(version: str) -> tuple[int, ...]:
 
 
 class ConfigPitfall(Struct, frozen=True):
-    """A value that the server reads other than it is written: ``key`` is its path as messages write it."""
+    """A value that the server interprets differently than it appears. ``key`` is the dotted path of the setting."""
 
     key: str
     where: str
@@ -164,15 +164,15 @@ class ConfigPitfall(Struct, frozen=True):
 
 
 class NatsConfig(Struct, frozen=True):
-    """nats.config: what the rules compare, and every setting for the comparison by key.
+    """nats.config: the values that checks use, and every setting for comparison by key.
 
-    A value that is unknown is ``None`` and not among the ``settings``, as one that is not set; ``lacking`` tells which.
+    Both unknown and unset values are ``None`` and absent from ``settings``. ``lacking`` distinguishes them.
     """
 
     path: str
     server_name: Located[str] | None
     client: Listen | None
-    """``None`` where the port or the host is unknown: the server has a default for both"""
+    """``None`` only if the port or the host is unknown, because the server has a default for both"""
     websocket: Listen | None
     cluster: ClusterBlock | None
     jetstream: JetStreamBlock | None
@@ -188,20 +188,20 @@ class NatsConfig(Struct, frozen=True):
     certificate_files: tuple[CertificateFile, ...] = ()
     pitfalls: tuple[ConfigPitfall, ...] = ()
     fingerprints: str = ""
-    """as of SymphonyConfig"""
+    """identifies the key of the secrets' fingerprints, as in ``SymphonyConfig``"""
     unknown: tuple[UnknownSetting, ...] = ()
     route_trust: RouteTrust | None = None
-    """``None`` where routes have no TLS, or where its files cannot be read"""
+    """``None`` if routes have no TLS, or if the TLS files cannot be read"""
     digest: str = ""
-    """as the server's ``config_digest``; empty where it is unknown, as with variables of the environment"""
+    """comparable with the server's ``config_digest``; empty if unknown, as with environment variables"""
     written_at: float | None = None
     """when the file was last written, in Unix seconds by the clock of its host"""
     monitoring: MonitoringListen | None = None
     client_tls: ClientTls | None = None
-    """``None`` without TLS, and where the certificate is in the file of its key"""
+    """``None`` without TLS, or if the certificate and its key share a file"""
 
     def lacking(self, *keys: str) -> Missing | None:
-        """Say why one of the settings is unknown, such as ``cluster.name``; ``None`` where all are known.
+        """Return the reason why one of the settings, such as ``cluster.name``, is unknown; ``None`` if all are known.
 
         The sentence is the same for every setting of a file, so that a report has it once.
         """
@@ -212,7 +212,7 @@ class NatsConfig(Struct, frozen=True):
 
     @property
     def unresolved(self) -> Missing:
-        """Return the sentence that names every unknown setting of the file."""
+        """Return the reason that names every unknown setting of the file."""
         told = sorted(
             {
                 f"{each.source} cannot be read"

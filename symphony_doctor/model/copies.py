@@ -1,12 +1,12 @@
-"""Which copy of a stream has messages that another one lacks: a pure function of the ``Cluster``.
+"""Comparison of a stream's copies, to find those that lack messages. A pure function of the ``Cluster``.
 
-A copy is known by its first and last sequence, its number of messages and the time of its last message. The sequences
-between the first and the last one that have no message are its gaps, which the server reports as ``num_deleted``.
-A damaged copy leads as often as any other, so the leader has one vote.
+A copy is described by its first and last sequence, its number of messages and the time of its last message. Its gaps
+are the sequences in that range without a message, which the server reports as ``num_deleted``. A damaged copy is as
+likely to lead as any other, so the leader has only one vote.
 
-While clients write, the servers are asked at different moments, and their numbers differ. But all replicas apply the
-same log, and the number of removed messages only grows with it. A copy that is not further in the log than another one
-and has removed more has lost messages.
+While clients write, the numbers differ because the servers respond at different moments. But all replicas apply the
+same log, and the number of removed messages only grows with it. So a copy has lost messages if it has removed more than
+another copy without being further in the log.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _QUIET: Final = 20.0
 """Seconds without a message after which all copies of a stream are the same."""
 
 _UNKNOWN_CLOCK: Final = 40.0
-"""Seconds by which the clock of a server can be behind, if it was not read."""
+"""Assumed lag in seconds of a server's clock that was not read."""
 
 _CLOCKS: Final = 1.0
-"""Seconds by which the times of messages can be off: leaders write their own."""
+"""Tolerance in seconds for the times of messages, because each leader uses its own clock."""
 
 _APPLIED: Final = 2.0
 """Seconds within which every current replica has removed a message that one of them has removed."""
@@ -40,8 +40,8 @@ _LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
 class Copy(Struct, frozen=True, gc=False):
     """The messages of a stream on one node; ``last_at`` is in Unix seconds.
 
-    ``messages`` is ``None`` where only the last message is known, from the disk. With ``is_current`` the server
-    is healthy, and it leads the stream or its leader reports it as current.
+    ``messages`` is ``None`` if only the last message was read, from the disk. With ``is_current`` the server is
+    healthy, and it leads the stream or the leader reports it as current.
     """
 
     node: str
@@ -68,7 +68,7 @@ class Copy(Struct, frozen=True, gc=False):
 
     @property
     def numbers(self) -> str:
-        """Return what a person needs to compare it with another copy."""
+        """Return the message count and last sequence as text, such as ``5 messages up to 7 (2 deleted)``."""
         if self.messages is None:
             return f"messages up to {self.last}"
         counted = f"{self.messages} message{'' if self.messages == 1 else 's'} up to {self.last}"
@@ -76,7 +76,7 @@ class Copy(Struct, frozen=True, gc=False):
 
 
 class Vote(Struct, frozen=True):
-    """The outcome for a stream whose copies will not become the same.
+    """The choice of the copies to keep, for a stream whose copies have diverged permanently.
 
     ``kept`` are the copies that have all messages of the ``odd`` ones. With ``is_contested`` no copy is known to have
     them all, and ``kept`` are only the most likely choice: a person decides.
@@ -90,14 +90,14 @@ class Vote(Struct, frozen=True):
 
     @property
     def is_leader_kept(self) -> bool:
-        """Tell whether a replica that is made anew gets its messages from a copy that stays."""
+        """Tell whether the leader's copy is kept, so that a rebuilt replica gets its messages from a kept copy."""
         return any(each.node == self.leader for each in self.kept)
 
 
 class Conflict(Struct, frozen=True):
-    """The copy of ``node``, which has messages that the copy in its place lacks.
+    """A copy on ``node`` that would be discarded, although it has messages that its replacement lacks.
 
-    ``kept`` is ``None`` where no copy stays. ``discarded`` is ``None`` where its numbers are then unknown.
+    ``kept`` is ``None`` if no copy remains. In that case ``discarded`` is ``None`` if its numbers are unknown.
     """
 
     stream: Stream
@@ -107,10 +107,10 @@ class Conflict(Struct, frozen=True):
 
 
 class Cost(Struct, frozen=True):
-    """The cost of giving up some copies.
+    """The messages that are lost if some copies are discarded.
 
-    ``unknown`` are the streams whose copies cannot be compared. With ``is_choice`` the copies that stay have
-    messages of their own, too, or may have.
+    ``unknown`` are the streams whose copies cannot be compared. With ``is_choice``, the remaining copies also have, or
+    may have, messages that the discarded ones lack.
     """
 
     conflicts: tuple[Conflict, ...] = ()
@@ -124,7 +124,7 @@ class Cost(Struct, frozen=True):
 
 
 def is_other_history(shorter: Copy, longer: Copy) -> bool:
-    """Tell whether two copies went on without each other: one has more messages, and the other has newer ones."""
+    """Tell whether two copies have diverged: ``longer`` has a higher sequence, but ``shorter`` has a newer message."""
     return longer.last > shorter.last and 0 < longer.last_at < shorter.last_at - _CLOCKS
 
 
@@ -134,7 +134,7 @@ def copy_of(node: str, state: StreamState, *, is_current: bool = False) -> Copy:
 
 
 class Copies:
-    """The copies of all streams of a cluster. Each part is computed when it is first asked for."""
+    """The copies of all streams of a cluster. Each value is computed on first use."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -146,7 +146,7 @@ class Copies:
         return tuple(each for each in found if each is not None)
 
     def cost(self, discards: Iterable[Discard]) -> Cost:
-        """Return what is lost if all these copies are given up."""
+        """Return the messages that are lost if all these copies are discarded."""
         by_stream: dict[tuple[str, str], list[Discard]] = {}
         for discard in discards:
             for key in discard.streams:
@@ -177,12 +177,12 @@ class Copies:
         return Cost(tuple(conflicts), tuple(unknown), all(each.node in gaining for each in conflicts))
 
     def _replacements(self, stream: Stream, discards: list[Discard]) -> Iterator[tuple[str, str | None]]:
-        """Yield each node that gives up its copy, with each node whose copy can take its place."""
+        """Yield pairs of a node that discards its copy and a node whose copy can replace it (``None`` if none can)."""
         holders, leader = self._holders(stream), self._leader(stream)
         leaving = {each.node for each in discards}
         for each in discards:
             if each.node is None:
-                # the server keeps the leader, and chooses the others by itself
+                # the server keeps the leader, and is free to choose the other replicas
                 shrinks = each.replicas < min(stream.config.num_replicas, len(holders))
                 yield from ((name, leader) for name in holders if shrinks and name != leader)
             elif each.source is not None:
@@ -204,7 +204,7 @@ class Copies:
         return self._node_names.get(state.leader, "") if state is not None and stream.by_leader else ""
 
     def _may_differ(self, stream: Stream) -> bool:
-        """Leave out, with little work, the streams whose copies have the same numbers: nearly all."""
+        """Tell cheaply whether any copy differs from the leader's. This excludes nearly all streams."""
         leader = stream.state
         if leader is None or not stream.by_leader or not leader.replicas:
             return False
@@ -256,7 +256,7 @@ class Copies:
         return _Comparison(stream.config, copies, before, seconds=seconds)
 
     def of(self, stream: Stream) -> dict[str, Copy]:
-        """Return the known copies of a stream by node: as the servers report them, else as the disks have them."""
+        """Return the known copies of a stream by node, from the servers or else from the disks."""
         found = {
             name: Copy(name, each.last_sequence, each.written_at)
             for name, each in self._positions.get((stream.account, stream.name), {}).items()
@@ -279,7 +279,7 @@ class Copies:
 
     @cached_property
     def _states(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
-        """The states by node, account and name: a key for each stream would take as much memory as its state."""
+        """The states by node, account and name. Nested, because a tuple key would double the memory of each state."""
         found: dict[str, dict[str, dict[str, StreamState]]] = {}
         for node in self._cluster.nodes:
             if isinstance(node.jetstream, Seen):
@@ -309,7 +309,7 @@ class Copies:
 
     @cached_property
     def _node_names(self) -> Mapping[str, str]:
-        """The names of the nodes by those of their servers."""
+        """The node names by server name."""
         return {node.peer_name: node.name for node in self._cluster.nodes}
 
     @cached_property
@@ -322,7 +322,7 @@ def _is_healthy(node: Node) -> bool:
 
 
 class _Comparison:
-    """The copies of one stream by node, and what they were ``seconds`` earlier, if there are two samples."""
+    """The copies of one stream by node. With two samples, also the copies as they were ``seconds`` earlier."""
 
     def __init__(
         self,
@@ -338,7 +338,7 @@ class _Comparison:
         self._has_max_age = settings.get("max_age", "0") != "0"
         self._has_ttl = settings.get("allow_msg_ttl", "false") != "false"
         self._is_consumed = settings.get("retention", "limits").strip('"') != "limits"
-        # only the log removes messages: no clock does, and no acknowledgement
+        # only the Raft log removes messages, not expiry or acknowledgements
         self._is_kept = not (self._has_max_age or self._has_ttl or self._is_consumed)
         self._denies_delete = settings.get("deny_delete") == "true"
         self._overwrites = settings.get("allow_rollup_hdrs") == "true" or any(
@@ -346,7 +346,7 @@ class _Comparison:
         )
 
     def differs(self, one: Copy, other: Copy) -> bool:
-        """Tell whether two copies differ for another reason than the moments at which they were seen."""
+        """Tell whether two copies differ by more than the delay between the servers' responses explains."""
         if self._is_at_rest(one, other):
             return (one.messages, one.last) != (other.messages, other.last) or _are_forked(one, other)
         if self._is_in_motion(one, other):
@@ -369,10 +369,11 @@ class _Comparison:
         return begins_earlier or max(other.removed - one.removed, other.gaps - one.gaps) > replaced
 
     def may_have_own(self, one: Copy, other: Copy) -> bool:
-        """Tell the same, and count it as a risk where no second copy confirms ``other``.
+        """Tell whether ``one`` may have messages that ``other`` lacks. Doubt counts, unless a copy confirms ``other``.
 
-        The servers report how many gaps a copy has, not where: ``one`` may have messages there. And a copy that alone
-        has later messages may have got them without the cluster, under sequences that ``one`` has used too.
+        The servers report the number of gaps, not their positions, so ``one`` may have messages there. If only
+        ``other`` has later messages, it may have received them outside the cluster, under sequences that ``one`` used
+        too.
         """
         if self.has_own(one, other):
             return True
@@ -400,7 +401,7 @@ class _Comparison:
         )
 
     def _is_in_motion(self, one: Copy, other: Copy) -> bool:
-        """Tell whether two copies follow the same log while it may grow."""
+        """Tell whether two copies follow the same Raft log and may still receive messages."""
         is_one_log = not is_other_history(one, other) and not is_other_history(other, one)
         return one.is_current and other.is_current and is_one_log and not self._is_at_rest(one, other)
 
@@ -408,13 +409,13 @@ class _Comparison:
         """Tell whether ``one`` lacks messages that ``other`` keeps, while clients write."""
         if self._has_ttl or one.removed <= other.removed:
             return False
-        # a deletion can be under way, but not a later message before it
+        # a deletion may not have reached a replica yet, but no later message can overtake it
         if not self._is_consumed and one.last < other.last and self._has_removed_more(one, other):
             return True
         mine, theirs = self._before.get(one.node), self._before.get(other.node)
         if mine is None or theirs is None:
             return False
-        # in a bucket, each removal comes with a message, and there can be more of them than the copy lacks
+        # in a bucket each removal comes with a message, and a busy bucket removes more messages than the copy lacks
         if self._denies_delete and self._has_removed_more(one, other) and self._has_removed_more(mine, theirs):
             return not self._is_consumed and one.removed - other.removed == mine.removed - theirs.removed
         return self._seconds >= _APPLIED and self._has_removed_more(mine, other)

@@ -37,7 +37,7 @@ _INSERTED: Final = {
 """Fields that later versions put between those of version 1, by class. Add new fields at the end instead."""
 
 _LITERAL: Final = r"[\w@%+=:,./ -]"
-"""A character that means the same to every shell, in quotation marks and outside them."""
+"""A character that is literal in every shell, quoted or not."""
 
 _NEEDS_NO_SHELL: Final = rf"""#.*|(?:{_LITERAL}|'[^']*'|"[^"$`\\]*")*"""
 _PLACEHOLDER: Final = r"(?<!\$)\{\w*\}|%[sd]"
@@ -45,7 +45,7 @@ _HOLE: Final = "\0"
 
 
 def _declared(namespace: Mapping[str, Any]) -> object:
-    """Return ``API_VERSION`` of a module or of a package above it; ``None`` where there is none."""
+    """Return ``API_VERSION`` of a module or of a package above it; ``None`` if none declares it."""
     name = str(namespace.get("__name__", ""))
     while "API_VERSION" not in namespace and "." in name:
         name = name.rpartition(".")[0]
@@ -81,7 +81,7 @@ class Version1Arguments(StructMeta):
 
     @property
     def __signature__(cls) -> inspect.Signature:  # noqa: N805 - a metaclass
-        """Return the fields, and the earlier keywords behind them."""
+        """Return the signature: the fields, followed by the keywords of version 1."""
         own: inspect.Signature = vars(StructMeta)["__signature__"].__get__(cls)
         earlier = (
             own.parameters[field].replace(name=name, kind=inspect.Parameter.KEYWORD_ONLY)
@@ -96,15 +96,15 @@ def _renamed(kind: type, named: dict[str, Any]) -> dict[str, Any]:
 
 
 def replace(struct: S, /, **changes: object) -> S:
-    """Return a copy of a value with other fields."""
+    """Return a copy of a struct with some fields changed. Accepts the field names of version 1 too."""
     if "why" in changes and "why" in _RENAMED.get(type(struct).__name__, {}):
-        # these would add to the sentence
+        # clear the fields that would be added to the sentence in ``why``
         changes = {"reason": None, "part": "", **changes}
     return structs.replace(struct, **_renamed(type(struct), changes))
 
 
 def results_of(rule: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> Iterator[Finding | Gap]:
-    """Run a check. In version 1, nats.config was missing as a whole where its client port was unknown."""
+    """Run a check. A check for version 1 gets no nats.config at all if the client port is unknown, as it expects."""
     if not _may_be_version_1(rule.function):
         yield from rule(cluster, **thresholds)
         return
@@ -112,7 +112,7 @@ def results_of(rule: Check, cluster: Cluster, thresholds: Mapping[str, float]) -
     try:
         yield from rule(adapted if is_version_1(rule) else cluster, **thresholds)
     except AttributeError as error:
-        # a module that declares no version shows only here that it relies on the port
+        # for a module that declares no version, only this error shows that it relies on the port
         unknown = [now for now, then in zip(adapted.nodes, cluster.nodes, strict=True) if now is not then]
         if not unknown or error.obj is not None or error.name not in {"host", "port", "where"}:
             raise
@@ -144,7 +144,10 @@ def _lines(commands: tuple[Command | str, ...], author: Callable[..., object]) -
 
 
 def _line(text: str, module: str) -> Command | str:
-    """Keep shell syntax that is in the source of the check. Any other may be from a name such as ``$(reboot)``."""
+    """Convert a string to a command. Trust shell syntax only if it is in the check's source.
+
+    Other shell syntax may come from a name such as ``$(reboot)``, so the command is withheld.
+    """
     if re.fullmatch(_NEEDS_NO_SHELL, text) or not text.isprintable():
         return text
     if any(each.fullmatch(text) for each in _templates(module)):
@@ -164,7 +167,7 @@ def _templates(module: str) -> tuple[re.Pattern[str], ...]:
             patterns.append(re.escape(text))
         # it must name the program: a sentence such as "{a}; {b}" would match any command
         if len(parts) > 1 and parts[0].strip():
-            # what shlex.quote returns is plain text too, unless it stands within other quotation marks
+            # the result of shlex.quote is plain text too, unless it is inside other quotation marks
             quoted = "" if re.search(r"""['"`\\#]|\$\(""", text) else r"|(?<!\$)'[^'\\]*'"
             patterns.append(f"(?:{_LITERAL}{quoted})*".join(map(re.escape, parts)))
     return tuple(map(re.compile, patterns))
@@ -188,9 +191,9 @@ def _strings(module: ModuleType) -> Iterator[str]:
 
 
 def adapted_action(action: Action, failure: type[Exception]) -> Action:
-    """Return an action that gets ``Hands`` as in version 1 where it expects them, and whose strings are shell lines.
+    """Adapt an action for version 1: pass it ``Hands`` if it expects them, and treat its strings as shell lines.
 
-    It raises ``failure`` for a file on another host, which version 1 could not reach.
+    The action raises ``failure`` for a file on another host, which version 1 could not access.
     """
     if not _may_be_version_1(action.apply):
         return action
@@ -213,7 +216,7 @@ def adapted_action(action: Action, failure: type[Exception]) -> Action:
 
 
 class _Hands:
-    """``ActionIO`` whose ``read`` and ``replace`` are not awaited."""
+    """``ActionIO`` with synchronous ``read`` and ``replace``, as in version 1."""
 
     def __init__(self, action_io: ActionIO, failure: type[Exception]) -> None:
         self._action_io = action_io
@@ -235,7 +238,7 @@ class _Hands:
 
 
 def _result(call: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a coroutine that never waits, as those for local files."""
+    """Run a coroutine that never suspends, such as one for a local file, and return its result."""
     try:
         call.send(None)
     except StopIteration as done:

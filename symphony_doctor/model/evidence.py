@@ -1,4 +1,4 @@
-"""Evidence that was seen, and evidence that is missing with its reason: absence as a type."""
+"""Evidence: a value that was read (``Seen``), or the reason why it is missing (``Missing``)."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ class EvidenceMissing(Exception):  # noqa: N818 - it is a signal to the engine, 
 
 
 class Seen(Struct, Generic[T_co], frozen=True):
-    """A value that was really looked at.
+    """A value that was read.
 
-    ``where`` names the file or the endpoint that it is from. ``lacking`` says why a part of it is unknown, where one
-    is: what the value holds is true, but what it does not hold may exist all the same.
+    ``where`` is the file or the endpoint that it comes from. If a part of the value is unknown, ``lacking`` is the
+    reason. Then all items in the value are true, but more items may exist.
     """
 
     value: T_co
@@ -39,12 +39,12 @@ class Seen(Struct, Generic[T_co], frozen=True):
 
 
 class Missing(Struct, frozen=True, metaclass=Version1Arguments):
-    """A value that could not be looked at.
+    """A value that could not be read, or that does not exist.
 
-    ``where`` is the address, the path or the request. ``reason`` is the exact cause where code depends on it, and
-    ``detail`` completes its sentence, for example with the name of an error. Without a reason ``detail`` is the whole
-    sentence. ``name`` is that of the server, the stream or the credentials that the reason is about. ``part`` says
-    what was read before it failed, as in "3 of 10 accounts".
+    ``where`` is the address, the path or the request. ``reason`` is the exact cause, for code that depends on it.
+    ``detail`` completes the reason's sentence, for example with the name of an error. Without a reason, ``detail`` is
+    the whole sentence. ``name`` is the server, the stream or the credentials concerned. ``part`` is the amount read
+    before the failure, as in "3 of 10 accounts".
     """
 
     state: State
@@ -56,22 +56,22 @@ class Missing(Struct, frozen=True, metaclass=Version1Arguments):
 
     @classmethod
     def of(cls, reason: Reason, where: str = "", detail: str = "", name: str = "") -> Missing:
-        """Return what is missing for a reason, with the state that follows from it."""
+        """Create missing evidence from a reason, which determines the state."""
         return cls(reason.state, detail, where, reason, name)
 
     @property
     def why(self) -> str:
-        """Return the reason as a sentence, for people alone: code decides by ``reason`` and ``state``."""
+        """Return the reason as a sentence, for display only. Code must decide by ``reason`` and ``state``."""
         told = self.detail if self.reason is None else sentence(self.reason, self.where, self.detail, self.name)
         return f"{self.part} were read: {told}" if self.part else told
 
     def get(self) -> Never:
-        """Raise ``EvidenceMissing``: a rule about one thing needs no code for skipping."""
+        """Raise ``EvidenceMissing``, which makes the engine skip the check."""
         raise EvidenceMissing(self)
 
     @property
     def is_absence(self) -> bool:
-        """Tell whether this is the knowledge that the thing does not exist."""
+        """Tell whether the value is known not to exist, as opposed to unknown."""
         return self.state is State.ABSENT
 
 

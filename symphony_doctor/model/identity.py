@@ -1,4 +1,4 @@
-"""Cryptographic identity: what a JWT says, without what is secret."""
+"""Cryptographic identity: the public claims of JWTs, and references to seeds without their secrets."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Located(Struct, Generic[T_co], frozen=True):
-    """A value and the place it stands at, as ``FILE:LINE:COLUMN``."""
+    """A value and its location, as ``FILE:LINE:COLUMN``."""
 
     value: T_co
     where: str
 
 
 class Tier(Struct, frozen=True):
-    """What an account may use for streams with so many replicas; -1 is no limit, and so are 0 streams and consumers."""
+    """An account's limits for streams with this number of replicas. -1 is unlimited; so is 0 streams or consumers."""
 
     replicas: int
     max_memory: int
@@ -33,15 +33,14 @@ class Tier(Struct, frozen=True):
 class Token(Struct, frozen=True):
     """The public claims of an operator, account or user JWT.
 
-    Times are Unix seconds, ``None`` where the claim is not set. ``digest`` is the SHA-256 of the
-    text: two tokens with one digest are the same file. ``grants_jetstream`` is ``None`` for all but
-    account JWTs. ``signature_valid`` is the check of the text against ``issuer``, not of the chain.
-    ``max_memory`` and ``max_file`` are the bytes that an account may store, each replica counted: -1 is no limit, or
-    one by tiers. ``tiers`` are the limits of JetStream by the number of replicas: one with 0 replicas is for all
-    streams. ``max_connections`` are the clients on all servers together, -1 without a limit. ``account`` is that of a
-    user. ``revocations`` are the users, or ``*``, whose JWTs an account has revoked if they were issued until a time.
-    ``exports`` are the kinds of what an account exports, service and stream. ``imports`` are the accounts that it
-    imports from, each with a kind. Both are ``None`` where they are not known, as in older bundles.
+    Times are Unix seconds, ``None`` if the claim is not set. ``digest`` is the SHA-256 of the encoded JWT.
+    ``grants_jetstream`` is ``None`` except in account JWTs. ``signature_valid`` covers the signature by ``issuer``, not
+    the chain. ``max_memory`` and ``max_file`` are the bytes that an account may store, counting each replica; -1 means
+    unlimited, or limited by tiers. ``tiers`` are the JetStream limits by number of replicas; a tier with 0 replicas
+    applies to all streams. ``max_connections`` limits the clients on all servers together; -1 is unlimited. ``account``
+    is the account of a user. ``revocations`` are pairs of a user, or ``*``, and a time: JWTs issued up to that time are
+    revoked. ``exports`` are the kinds of the account's exports, service and stream. ``imports`` are pairs of an
+    exporting account and a kind. Both are ``None`` if unknown, as in older bundles.
     """
 
     kind: str
@@ -79,14 +78,14 @@ class Token(Struct, frozen=True):
 
 
 class Flaw(Struct, frozen=True):
-    """Why something that should be a JWT is none: a short reason and what was found instead."""
+    """The reason why a text is not a valid JWT, and a description of the content found."""
 
     reason: str
     detail: str
 
 
 class SeedReference(Struct, frozen=True):
-    """A seed that a configuration holds, named by the public key that belongs to it."""
+    """A seed in a configuration file, identified by its public key."""
 
     kind: str
     public_key: str

@@ -8,8 +8,8 @@ from msgspec import Struct
 class Instance(Struct, frozen=True):
     """The systemd unit or the process that belongs to the directory of a node. A copy of a directory has neither.
 
-    ``unit`` is without ``.service``. Relative paths in nats.config count from ``working_directory``. Both are empty if
-    they are unknown. ``is_running`` is ``None`` if the doctor could not see or recognize the process.
+    ``unit`` has no ``.service`` suffix. ``working_directory`` is the base of relative paths in nats.config. Both are
+    empty if unknown. ``is_running`` is ``None`` if the doctor could not see or recognize the process.
     """
 
     unit: str = ""

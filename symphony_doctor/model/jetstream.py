@@ -14,16 +14,16 @@ OWN_NAME: Final = "\0"
 
 
 def own_name(stream: str) -> str:
-    """Return the name that people gave: that of the bucket, where the stream is one of a bucket."""
+    """Return the bucket name for the stream of a key-value or object store, else the stream name."""
     bucket = stream.removeprefix("KV_").removeprefix("OBJ_") if stream.startswith(("KV_", "OBJ_")) else ""
     return bucket or stream
 
 
 class StreamConfig(Struct, frozen=True, gc=False):
-    """The part of a stream's configuration that the rules decide on.
+    """The part of a stream's configuration that checks use.
 
-    ``settings`` is the rest of the configuration as sorted (path, value) pairs, for comparison. In the subjects
-    ``OWN_NAME`` takes the place of the stream's own: streams that are set alike share one tuple.
+    ``settings`` is the rest of the configuration as sorted (path, value) pairs, for comparison. In subjects,
+    ``OWN_NAME`` replaces the stream's name, so that streams with equal settings share one tuple.
     """
 
     name: str
@@ -35,7 +35,7 @@ class StreamConfig(Struct, frozen=True, gc=False):
 
     @property
     def shown(self) -> dict[str, str]:
-        """Return the whole configuration as a server writes it: JSON by the path of its key."""
+        """Return the whole configuration as JSON values by the path of their key."""
         own = own_name(self.name)
         return {"name": f'"{self.name}"', **{path: value.replace(OWN_NAME, own) for path, value in self.settings}}
 
@@ -46,11 +46,11 @@ class StreamConfig(Struct, frozen=True, gc=False):
 
 
 class StreamDirectory(Struct, frozen=True, gc=False):
-    """A stream's directory in the store of one node: those of several nodes are equal where these hold the same.
+    """A stream's directory in the store of one node. It has no path, so equal directories of nodes compare equal.
 
-    ``config`` is from its meta.inf, ``None`` with the reason in ``flaw`` where that cannot be read, and without one
-    where it was not read at all: ``Seen.lacking`` says why. ``name`` is empty where not all streams of the account are
-    known.
+    ``config`` is from meta.inf. If that is unreadable, ``config`` is ``None`` and ``flaw`` is the reason. If it was not
+    read, both are ``None`` and ``Seen.lacking`` is the reason. An empty ``name`` stands for the unlisted streams of the
+    account.
     """
 
     account: str
@@ -60,32 +60,30 @@ class StreamDirectory(Struct, frozen=True, gc=False):
     encrypted: bool = False
     """only its server can read the configuration"""
     is_broken: bool = False
-    """meta.inf was read, and is none: it is cut off, empty or overwritten"""
+    """meta.inf was read but is invalid: truncated, empty or overwritten"""
     is_empty: bool = False
-    """neither a meta.inf nor messages are there: a script has deleted the files, or the server is making them"""
+    """it contains neither meta.inf nor messages: a script deleted the files, or the server is creating them"""
 
     def path(self, store: str) -> str:
-        """Return where it is in a store, which is where the evidence of it is from."""
+        """Return the path of the directory in a store, for use in evidence."""
         return f"{store}/{self.account}/streams/{self.name}"
 
 
 def unlisted_accounts(directories: Evidence[tuple[StreamDirectory, ...]]) -> frozenset[str]:
-    """Return the accounts of which a node may hold streams that were not seen: none of theirs is known to be absent."""
+    """Return the accounts whose stream directories were not all listed. Any of their streams may be on the node."""
     if isinstance(directories, Missing) or directories.lacking is None:
         return frozenset()
     return frozenset(each.account for each in directories.value if not each.name)
 
 
 class Disk(Struct, frozen=True):
-    """The file system that a directory is on: bytes in all, and those that its owner can still fill.
+    """The file system of a directory. ``size`` is in bytes, and ``free`` the bytes that the owner can still use.
 
-    ``mount`` is the directory that it is mounted on, empty where that is not known. ``device`` is the disk of the
-    machine that it is on, such as ``/dev/sdb1``: empty for other file systems.
-    ``share`` is the directory as its file server has it, such as ``nfs1:/export/symphony``: the same on every host.
-    ``inode`` is that of the directory, with the time of its last change in nanoseconds: two hosts see the same only
-    of one directory, whatever each calls its file server. It is empty on a disk of the machine.
-    ``files`` is how many files and directories there can be (inodes), 0 without a limit, and ``free_files`` how many
-    can still be created.
+    ``mount`` is the mount point, empty if unknown. ``device`` is the local disk, such as ``/dev/sdb1``; empty for other
+    file systems. ``share`` is the directory's name on its file server, such as ``nfs1:/export/symphony``, which is the
+    same on every host. ``inode`` is the directory's inode with its change time in nanoseconds. It identifies a shared
+    directory even if hosts use different names for the file server, and is empty on a local disk. ``files`` is the
+    total number of inodes, 0 without a limit. ``free_files`` is the number of free inodes.
     """
 
     size: int
@@ -99,17 +97,17 @@ class Disk(Struct, frozen=True):
 
     @property
     def used_percent(self) -> float:
-        """Return the share that is used up, from 0 to 100."""
+        """Return the percentage of bytes in use."""
         return 100 * (1 - self.free / self.size) if self.size > 0 else 0.0
 
     @property
     def used_files_percent(self) -> float:
-        """Return the share of all possible files that exist, from 0 to 100."""
+        """Return the percentage of inodes in use."""
         return 100 * (1 - self.free_files / self.files) if self.files > 0 else 0.0
 
 
 class ConsumerAssignment(Struct, frozen=True, gc=False):
-    """A durable consumer that the meta group knows: ``peers`` by id hold its position."""
+    """A durable consumer in the meta group's state. ``peers`` are the ids of the peers that store its position."""
 
     name: str
     peers: tuple[str, ...]
@@ -117,7 +115,7 @@ class ConsumerAssignment(Struct, frozen=True, gc=False):
 
 
 class Assignment(Struct, frozen=True):
-    """A stream that the meta group knows: ``peers`` by id hold its replicas, ``consumers`` are its durable ones."""
+    """A stream in the meta group's state. ``peers`` are the ids of its replicas, ``consumers`` its durable ones."""
 
     account: str
     stream: str
@@ -127,18 +125,18 @@ class Assignment(Struct, frozen=True):
     consumers: tuple[str, ...] = ()
     is_mirror: bool = False
     config: StreamConfig | None = None
-    """only where the servers cannot be asked for it"""
+    """set only if the servers cannot be queried for it"""
     raft_group: str = ""
     narrow_consumers: tuple[ConsumerAssignment, ...] = ()
-    """durable consumers that stop with one node: they have one replica or two"""
+    """durable consumers with one or two replicas, which stop when one node stops"""
 
 
 class MetaStore(Struct, frozen=True):
     """The meta group as it was last written to the disk of one node.
 
-    ``system_account`` owns the directory. ``size`` is what the quorum is counted from, ``peers`` are ids. ``index`` is
-    that of the last entry, to compare nodes. ``assignments`` is ``None`` where a newer state was read, or where the
-    log of the group is encrypted.
+    ``system_account`` owns the directory. The quorum is computed from ``size``. ``peers`` are peer ids. ``index`` is
+    the last log index, for comparing nodes. ``assignments`` is ``None`` if a newer state was read elsewhere, or if the
+    log is encrypted.
     """
 
     system_account: str
@@ -158,8 +156,8 @@ class MetaStore(Struct, frozen=True):
 class Position(Struct, frozen=True):
     """The last message of a stream in the store of one node: ``written_at`` in Unix seconds.
 
-    ``logged_at`` is the time of the last entry in the stream's Raft log, which can hold later messages: 0 for an empty
-    log. It is read only where most replicas lack the newest message.
+    ``logged_at`` is the time of the last entry in the stream's Raft log, which can hold later messages; 0 for an empty
+    log. It is read only if most replicas lack the newest message.
     """
 
     account: str
@@ -180,7 +178,7 @@ class StoredConsumer(Struct, frozen=True):
 class UnusedStore(Struct, frozen=True):
     """A directory with streams that is not the store of nats.config: the store was moved, or it is a copy.
 
-    ``last_sequence`` of a position is -1 where it was not read: that is done for a sample.
+    Only a sample of the positions is read. The others have a ``last_sequence`` of -1.
     """
 
     path: str
@@ -190,14 +188,13 @@ class UnusedStore(Struct, frozen=True):
 class Store(Struct, frozen=True):
     """``<store_dir>/jetstream`` of one node: the accounts that have a directory in it, and its disk.
 
-    ``meta`` and ``positions`` are read only where the servers cannot answer for the store. ``positions`` is a
-    sample. ``unused`` are further stores in the node's directory, and those that its log names.
-    ``former_system_account`` has the state of a meta group, and the configured system account has none.
-    ``consumers`` are read only of streams that no meta group knows: the server deletes them. ``deleted_accounts``
-    are the JWTs that the resolver has kept of accounts that were deleted, whose data may still be in the store.
-    ``real_path`` is where a symbolic link in ``path`` leads. ``unmounted`` is the directory around it for which
-    /etc/fstab has another disk, if that is not mounted. ``not_at_boot`` is where its disk is mounted now, if nothing
-    mounts that disk when the machine starts.
+    ``meta`` and ``positions`` are read only if the servers cannot report on the store. ``positions`` is a sample.
+    ``unused`` are other stores in the node's directory or named in its log. ``former_system_account`` is set if another
+    account than the configured system account has the meta group's state. ``consumers`` are read only for streams
+    outside the meta group's state, which the server deletes. ``deleted_accounts`` are the JWTs that the resolver keeps
+    of deleted accounts, whose data may still be in the store. ``real_path`` is ``path`` with its symbolic links
+    resolved. ``unmounted`` is a mount point above the store that is in /etc/fstab but not mounted. ``not_at_boot`` is
+    the store's current mount point, if nothing mounts that disk at boot.
     """
 
     path: str
@@ -215,10 +212,9 @@ class Store(Struct, frozen=True):
 
 
 class Replica(Struct, frozen=True, gc=False):
-    """A replica as the leader sees it: ``active`` in seconds since it was heard, lag in operations.
+    """A replica as its leader reports it. ``active`` is the seconds since the last contact, ``lag`` in operations.
 
-    ``peer`` is its id in the Raft group. A server that was not heard since the leader started has no
-    name but that.
+    ``peer`` is its id in the Raft group. Without any contact since the leader started, only this id is known.
     """
 
     name: str
@@ -230,17 +226,17 @@ class Replica(Struct, frozen=True, gc=False):
 
     @property
     def has_name(self) -> bool:
-        """Tell whether the server knew the name: else it stands in a sentence about the id (raft.go)."""
+        """Tell whether ``name`` is a server name. For an unknown peer it is a sentence with the peer id (raft.go)."""
         return "(peerID:" not in self.name
 
     @property
     def label(self) -> str:
-        """Return the name, or the id where there is none."""
+        """Return the server name, or the peer id if the name is unknown."""
         return self.name if self.has_name or not self.peer else self.peer
 
 
 class UpstreamState(Struct, frozen=True, gc=False):
-    """The state of a mirror or source: ``active`` in seconds since it was heard, negative for never."""
+    """The state of a mirror or source. ``active`` is the seconds since the last contact, negative for never."""
 
     name: str
     lag: int
@@ -249,11 +245,11 @@ class UpstreamState(Struct, frozen=True, gc=False):
 
 
 class StreamState(Struct, frozen=True, gc=False):
-    """A stream as one server reports it (JSZ): only the leader's replicas are true.
+    """A stream as one server reports it (JSZ). Only the leader's list of replicas is reliable.
 
-    ``created_at``, ``led_since``, ``first_at`` and ``last_at``, the times of the first and of the last message, are in
-    Unix seconds; they are 0 where the server does not tell them. ``api_level`` is what the stream needs of a server.
-    ``raft_group`` is empty where the server runs alone, and for a stream that the meta group does not know.
+    ``created_at``, ``led_since``, ``first_at`` and ``last_at`` are Unix seconds, 0 if the server does not report them.
+    The last two are the times of the first and the last message. ``api_level`` is the level that the stream requires of
+    a server. ``raft_group`` is empty on a standalone server, and for a stream that is not in the meta group's state.
     """
 
     account: str
@@ -321,7 +317,7 @@ class Consumer(Struct, frozen=True, gc=False):
 
 
 class MetaView(Struct, frozen=True):
-    """The meta group as one server sees it (JSZ ``meta_cluster``); ``leader`` is empty without one."""
+    """The meta group as one server reports it (JSZ ``meta_cluster``). ``leader`` is empty if it has no leader."""
 
     leader: str
     size: int
@@ -332,8 +328,8 @@ class JetStream(Struct, frozen=True):
     """JetStream state that one server reports (JSZ). Sizes in bytes; ``meta`` is ``None`` when standalone.
 
     ``unresolved`` are the JWTs that the server uses for accounts with streams, and that no resolver has any more.
-    ``api_level`` tells which streams the server can load; it is 0 before 2.11. ``consumers`` are those that the server
-    leads; ``consumers_lacking`` says why some of them are unknown.
+    ``api_level`` determines which streams the server can load; it is 0 before 2.11. ``consumers`` are those that the
+    server leads. ``consumers_lacking`` is the reason why some of them are unknown.
     """
 
     enabled: bool
@@ -354,14 +350,14 @@ class JetStream(Struct, frozen=True):
 
 
 def reported_accounts(jetstream: Evidence[JetStream]) -> frozenset[str] | None:
-    """Return the accounts that a server told of, where its answer is incomplete; ``None`` where it told of all."""
+    """Return the accounts in a server's incomplete JSZ response; ``None`` if the response is complete or missing."""
     if isinstance(jetstream, Missing) or jetstream.lacking is None:
         return None
     return frozenset(jetstream.value.accounts)
 
 
 class MetaPeer(Struct, frozen=True):
-    """A peer of the meta group by RAFTZ: ``name`` is empty where the server does not know it."""
+    """A peer of the meta group (RAFTZ). ``name`` is empty if the server does not know it."""
 
     peer_id: str
     name: str
@@ -370,7 +366,7 @@ class MetaPeer(Struct, frozen=True):
 class MetaGroup(Struct, frozen=True):
     """The Raft group ``_meta_`` on one server (RAFTZ): quorum as that server counts it.
 
-    ``stuck_changes`` are those that the server has received, and of which it applied none for some seconds.
+    ``stuck_changes`` is the number of log entries that the server has received, if it applied none for some seconds.
     """
 
     state: str
@@ -384,9 +380,9 @@ class MetaGroup(Struct, frozen=True):
 class Stream(Struct, frozen=True, gc=False):
     """One stream of the cluster, merged from all servers and all node directories.
 
-    ``state`` is the leader's answer where there is one, else any member's, else ``None``;
-    ``by_leader`` tells whether it is the leader's. ``listed_by`` are the nodes whose server lists
-    the stream, ``directories`` the nodes that hold its directory (``None``: no directory was looked at).
+    ``state`` is the leader's response, else that of any replica, else ``None``. ``by_leader`` is true for the leader's.
+    ``listed_by`` are the nodes whose server lists the stream. ``directories`` are the nodes on which its directory was
+    found.
     """
 
     account: str
@@ -398,7 +394,7 @@ class Stream(Struct, frozen=True, gc=False):
     listed_by: frozenset[str]
     directories: frozenset[str]
     assigned: frozenset[str] = frozenset()
-    """the nodes that have a replica by the log of the meta group, where their servers could not be asked"""
+    """the nodes that the meta group's log assigns a replica to, if their servers could not be queried"""
 
     @property
     def name(self) -> str:

@@ -10,7 +10,7 @@ from symphony_doctor.model.finding import Severity
 
 
 class Threshold(Struct, frozen=True):
-    """Another value of a rule's parameter; ``where`` it was given."""
+    """A custom value for a parameter of a check. ``where`` is the option or the file that sets it."""
 
     code: str
     name: str
@@ -19,10 +19,10 @@ class Threshold(Struct, frozen=True):
 
 
 class Mute(Struct, frozen=True):
-    """A finding that is known: of ``code`` on ``object`` (``*`` and ``?`` work), to the end of the day ``until``, UTC.
+    """A mute of the findings of ``code`` on ``object`` (``*`` and ``?`` work), through the day ``until`` in UTC.
 
-    Over where the finding is worse than ``severity``, or than the rule's own where that is ``None``. ``account`` is
-    the public key of the account that the object is of, where that matters.
+    It does not apply to a finding worse than ``severity``, which defaults to the check's severity. ``account``, if set,
+    is the public key of the object's account.
     """
 
     code: str
@@ -35,7 +35,7 @@ class Mute(Struct, frozen=True):
 
 
 class Judging(Struct, frozen=True):
-    """How a cluster is judged; of thresholds given twice the last counts."""
+    """The custom thresholds and the mutes of a run. If a threshold is set twice, the last value counts."""
 
     thresholds: tuple[Threshold, ...] = ()
     mutes: tuple[Mute, ...] = ()
@@ -50,4 +50,4 @@ class Judging(Struct, frozen=True):
 
 
 DEFAULT_JUDGING = Judging()
-"""The rules as they are."""
+"""No custom thresholds and no mutes."""

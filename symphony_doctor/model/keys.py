@@ -30,7 +30,7 @@ def trusted_signers(cluster: Cluster) -> frozenset[str]:
 
 
 def system_account(cluster: Cluster) -> str | None:
-    """Return the system account's key, where any node tells it."""
+    """Return the public key of the system account; ``None`` if no node has it."""
     return next((node.system_account.value for node in cluster.nodes if isinstance(node.system_account, Seen)), None)
 
 
@@ -65,6 +65,9 @@ def has_seed(keys: frozenset[str], cluster: Cluster) -> bool:
 
 
 def has_system_key(cluster: Cluster, *, or_operator: bool) -> bool:
-    """Tell whether a user of the system account can be made; ``or_operator``, after a change of the account's JWT."""
+    """Tell whether a node has a seed that signs system-account users.
+
+    With ``or_operator``, an operator seed counts too. Using it requires a change of the account's JWT.
+    """
     keys = seeds_needed(system_account(cluster) or "", cluster)
     return has_seed(keys | (trusted_signers(cluster) if or_operator else frozenset()), cluster)

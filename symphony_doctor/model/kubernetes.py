@@ -1,4 +1,4 @@
-"""What the Kubernetes API server reports of the pods that nodes run in."""
+"""The pods that nodes run in, as the Kubernetes API server reports them."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ def needs_quorum(path: str) -> bool:
 class PodMount(Struct, frozen=True):
     """A directory or file that is mounted in a container.
 
-    ``kind`` is that of the volume as in the pod's specification, such as ``persistentVolumeClaim`` or ``emptyDir``.
-    What is on a volume that ``is_persistent`` outlasts the container.
+    ``kind`` is the volume type in the pod's specification, such as ``persistentVolumeClaim`` or ``emptyDir``. With
+    ``is_persistent``, its files outlast the container.
     """
 
     path: str
@@ -53,7 +53,7 @@ class PodMount(Struct, frozen=True):
 
 
 class Probe(Struct, frozen=True):
-    """A probe of a container: ``path`` is that of HTTP, else it is empty.
+    """A probe of a container. ``path`` is empty unless it is an HTTP probe.
 
     ``seconds`` is how long the probe must fail before the container is killed. One that ``needs_quorum`` fails while
     the cluster has none, although the process works.
@@ -65,7 +65,7 @@ class Probe(Struct, frozen=True):
 
 
 class ContainerExit(Struct, frozen=True):
-    """The last end of a container. ``at`` in Unix seconds."""
+    """The last termination of a container. ``at`` is in Unix seconds."""
 
     reason: str
     status: int
@@ -104,8 +104,8 @@ class Pod(Struct, frozen=True):
 
     ``machine`` is empty before the pod is scheduled. ``waiting`` is why the container does not run, such as
     ``CrashLoopBackOff``; it is empty while the container runs or starts. ``workload`` is the kind and the name of the
-    object that makes the pod. ``budgets`` are the names of the PodDisruptionBudgets that select it, ``services`` those
-    with an address of their own that lead to it.
+    object that creates the pod. ``budgets`` are the names of the PodDisruptionBudgets that select it. ``services`` are
+    the Services that select it, except headless ones.
     """
 
     namespace: str
@@ -142,10 +142,10 @@ class Pod(Struct, frozen=True):
 
     @property
     def files_name(self) -> str:
-        """Return the name of the pod that has the volumes while this one is stopped."""
+        """Return the name of the helper pod that mounts the volumes while this pod is stopped."""
         return f"{self.name}-files"
 
     def mount(self, path: str) -> PodMount | None:
-        """Return what a path in the container is on; ``None`` for the file system of the container itself."""
+        """Return the mount that contains a path; ``None`` for the container's own file system."""
         inside = [each for each in self.mounts if PurePosixPath(path).is_relative_to(each.path)]
         return max(inside, key=lambda each: len(each.path), default=None)

@@ -9,14 +9,14 @@ from msgspec import Struct
 from symphony_doctor.model.evidence import Evidence
 
 LOOPBACK_HOSTS: Final = frozenset({"localhost", "127.0.0.1", "::1"})
-"""The usual names of the machine that they are used on."""
+"""The usual names of the local machine."""
 
 
 class Listeners(Struct, frozen=True):
-    """The hosts that are known as a node's own, in lower case, and the port of each service.
+    """The known host names and addresses of a node, in lower case, and the port of each service.
 
-    ``labels`` are the names that a host name of the node may begin with: its server name and its own. A port
-    is absent where the node is configured without that listener.
+    ``labels`` are the server name and the node name; a host name of the node may begin with either. A port is absent if
+    the node is configured without that listener.
     """
 
     hosts: tuple[str, ...]

@@ -1,4 +1,4 @@
-"""Load balancers in front of the cluster, as their configuration files say."""
+"""Load balancers in front of the cluster, as read from their configuration files."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NOT_PLACED = Missing.of(Reason.NOT_REQUESTED)
 
 
 class Layer(StrEnum):
-    """What a load balancer understands of the traffic that it forwards."""
+    """The protocol layer at which a load balancer forwards traffic."""
 
     HTTP = "http"
     TCP = "tcp"
@@ -27,11 +27,10 @@ class Service(StrEnum):
 
 
 class PoolServer(Struct, frozen=True):
-    """One server of a pool: ``host`` is ``None`` for a socket file, ``port`` where none can be told.
+    """One server of a pool. ``host`` is ``None`` for a socket file, and ``port`` is ``None`` if unknown.
 
-    ``nodes`` are the nodes that it may be, filled in by ``assemble``: one where it is that node, several
-    where it is one of them and cannot be told which, none where it is no node of the cluster.
-    ``unused`` says why it gets no traffic, empty where it does.
+    ``assemble`` sets ``nodes`` to the nodes that can be at this address: none if it is outside the cluster, several if
+    it is ambiguous. ``unused`` is the reason why the server gets no traffic; empty if it gets some.
     """
 
     address: str
@@ -44,14 +43,14 @@ class PoolServer(Struct, frozen=True):
 
 
 class Wrapper(StrEnum):
-    """What a load balancer puts around the traffic that it forwards: the node must expect it."""
+    """A protocol in which a load balancer wraps the forwarded traffic. The node must expect it."""
 
     TLS = "TLS"
     PROXY = "the PROXY protocol"
 
 
 class Obstacle(Struct, frozen=True):
-    """A line, or the lack of one, that keeps a WebSocket handshake from reaching the node."""
+    """A wrong or missing line that keeps a WebSocket handshake from reaching the node."""
 
     where: str
     expected: str
@@ -61,10 +60,10 @@ class Obstacle(Struct, frozen=True):
 class Forwarding(Struct, frozen=True):
     """A place that forwards traffic to a pool: an nginx ``proxy_pass``, a frontend of HAProxy.
 
-    ``title`` names it as people do, such as ``location /ws``. ``obstacles`` are those to a WebSocket handshake, which
-    matter where the pool is of WebSocket ports alone. ``needs_tls`` tells a place of TCP that forwards only clients
-    that begin with a TLS handshake, to a server that must expect one. ``wrappers`` are what it adds itself, each with
-    its place; they are read for nginx and HAProxy.
+    ``title`` is its name for display, such as ``location /ws``. ``obstacles`` block a WebSocket handshake; they matter
+    only for a pool of WebSocket ports. With ``needs_tls``, it forwards only TCP clients that begin with a TLS
+    handshake, so the server must expect one. ``wrappers`` are the protocols that it adds, each with its location; they
+    are read for nginx and HAProxy.
     """
 
     title: str
@@ -78,10 +77,10 @@ class Forwarding(Struct, frozen=True):
 class Pool(Struct, frozen=True):
     """Servers that traffic is spread over: an nginx ``upstream``, a ``backend`` of HAProxy, or one address.
 
-    ``named`` is false for the single address of a ``proxy_pass`` without an upstream. ``affinity`` is what
-    keeps a client on one server. ``open_ended`` says why there may be servers that the file does not name.
-    ``service`` is the port of the nodes that it leads to, filled in by ``assemble``: absent where the pool
-    has nothing to do with the cluster, missing otherwise where that cannot be told.
+    ``named`` is false for the single address of a ``proxy_pass`` without an upstream. ``affinity`` is the setting that
+    keeps a client on one server. ``open_ended`` is the reason why the file may not list all servers. ``assemble`` sets
+    ``service`` to the port of the nodes that the pool forwards to. It is absent if the pool is unrelated to the
+    cluster, and otherwise missing if unknown.
     """
 
     title: str
@@ -98,7 +97,7 @@ class Balancing(Struct, frozen=True):
     """Load balancing of one configuration file.
 
     ``program`` is ``nginx``, ``HAProxy``, ``Caddy``, ``Traefik`` or, for a Compose file, ``Traefik labels``.
-    ``undecided`` are places that forward to what only the running program knows, such as a variable.
+    ``undecided`` are the places whose target is determined at run time, such as by a variable.
     """
 
     program: str

@@ -1,4 +1,4 @@
-"""A node's log, digested: what its lines say that matters to the cluster, how often, when, and when it ended."""
+"""The digest of a node's log: the events that matter to the cluster, with their counts and times."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 
 class LogKind(StrEnum):
-    """Kind of a complaint in a log; ``LogEvent.about`` names the thing.
+    """The kind of an event in a log. ``LogEvent.about`` names its object.
 
     quorum: JetStream waits for its quorum. account: an account has no JetStream (err_code 10039), by its key
     or name. bucket: a key-value bucket was not created, by its name. route: a route is refused or not made,
@@ -56,7 +56,7 @@ NEW_META_GROUP: Final = "new meta group"
 
 
 class FatalReason(StrEnum):
-    """Why a server ended or did not start, as far as its last fatal line names a known reason."""
+    """The reason why a server exited or did not start, from its last fatal line."""
 
     CONFIGURATION = "configuration"
     PERMISSION = "permission"
@@ -71,14 +71,14 @@ class FatalReason(StrEnum):
     MEMORY = "memory"
     DEVICE = "input/output error"
     STALE_MOUNT = "stale mount"
-    """A network file system whose server has lost the directory, as after its restart or a restore."""
+    """The server of a network file system has lost the directory, as after its restart or a restore."""
     OTHER = "other"
 
 
 class FatalLine(Struct, frozen=True):
-    """The fatal line that a log ends with: ``text`` is its message, masked and cut. ``at`` is in Unix seconds.
+    """The fatal line that a log ends with. ``text`` is its message, masked and truncated; ``at`` is in Unix seconds.
 
-    ``is_starting`` tells that the server was started again since, and was not ready yet.
+    With ``is_starting``, the server was started again after this line, and is not ready yet.
     """
 
     reason: FatalReason
@@ -89,13 +89,12 @@ class FatalLine(Struct, frozen=True):
 
 
 class LogEvent(Struct, frozen=True):
-    """One complaint: all its lines of the last server start.
+    """All log lines about one problem since the last server start.
 
-    ``count``, ``first_at`` and ``last_at`` (Unix seconds, ``None`` where the lines have no time) are of its
-    last episode: the lines after quorum was reached for the last time, or after a long silence, or after the
-    routes were made again. ``count`` is 0 where none came since; ``total`` counts all that were read.
-    ``text`` is the last line, masked and cut, and ``where`` its place. ``routes_since`` counts the routes that
-    were made after the last line and still stand.
+    ``count``, ``first_at`` and ``last_at`` (Unix seconds, ``None`` without timestamps) describe the last episode. An
+    episode begins after quorum is reached, after a long pause, or after the routes reconnect. ``count`` is 0 if no line
+    came since then; ``total`` counts all lines read. ``text`` is the last line, masked and truncated, and ``where`` its
+    location. ``routes_since`` counts the routes that opened after the last line and are still open.
     """
 
     kind: LogKind
@@ -116,20 +115,20 @@ class LogEvent(Struct, frozen=True):
 
 
 class Log(Struct, frozen=True):
-    """The digest of a log. Times are Unix seconds, ``None`` where the log does not say.
+    """The digest of a log. Times are Unix seconds, ``None`` if the log does not contain them.
 
     ``first_at`` and ``last_at`` are the timestamps of the first and last lines read. ``started_at`` is the last server
     start. ``quorum_at`` and ``quorum_lost_at`` are when the server last reached and lost a quorum after that start.
-    ``stopped`` says that the log ends with an orderly stop. ``truncated`` says that older lines were left out.
-    ``store_directories`` are those that the server has used, the last one at the end. ``fatal`` is the last fatal line,
-    unless the server was ready for clients after it. ``is_original`` says that a server of this machine wrote the file:
-    it is not a copy from another one. ``former_names`` are those of earlier starts, or of other servers whose lines are
-    in the same file.
-    ``starts`` are the latest starts, and ``crashes`` those of them that followed a run without an orderly stop.
-    ``loading`` are the streams that the server has begun to load since its start, by account and name: it opens its
-    ports when all are loaded. ``interrupted`` are the latest starts that followed a run which ended before that.
-    ``made_alone`` are the streams that were created while the server ran without its cluster, and that it loaded when
-    it returned: it deletes them, not always with a line in the log.
+    With ``stopped``, the log ends with an orderly stop. With ``truncated``, older lines were not read.
+    ``store_directories`` are those that the server has used, the latest last. ``fatal`` is the last fatal line, unless
+    the server was ready for clients after it. With ``is_original``, a server on this machine wrote the file; it is not
+    a copy. ``former_names`` are the server names of earlier starts, or of other servers that log to the same file.
+
+    ``starts`` are the latest starts, and ``crashes`` those that followed a run without an orderly stop. ``loading`` are
+    the streams, by account and name, that the server has begun to load since its start. It opens its ports when all are
+    loaded. ``interrupted`` are the latest starts that followed a run which ended while loading. ``made_alone`` are
+    streams that were created while the server ran standalone, and that it loaded when it rejoined. The server deletes
+    them, sometimes without a log line.
     """
 
     path: str
@@ -155,5 +154,5 @@ class Log(Struct, frozen=True):
     made_alone: tuple[LogEvent, ...] = ()
 
     def since(self, at: float) -> Log:
-        """Return it without the complaints that were last heard before a time, in Unix seconds."""
+        """Return the digest without the events that last occurred before ``at``, in Unix seconds."""
         return replace(self, events=tuple(each for each in self.events if each.last_at is None or each.last_at >= at))

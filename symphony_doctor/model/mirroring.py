@@ -1,6 +1,7 @@
 """Whether a mirror can be filled again from its origin.
 
-A mirror copies what its origin has at that moment. What the origin has dropped is in the mirror alone.
+A mirror copies the messages that its origin has at that moment. Messages that the origin has dropped exist only in the
+mirror.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _LIMITS: Final = ("max_msgs", "max_bytes", "max_age", "max_msgs_per_subject")
 
 
 class Refill(Enum):
-    """What the origin of a mirror can give it again."""
+    """How much of a mirror its origin can restore."""
 
     WHOLE = auto()
     PARTIAL = auto()
@@ -60,7 +61,7 @@ class Origins:
         return tuple(each for each in originals or mirrors if each.account != mirror.account)
 
     def refill(self, mirror: Stream) -> Refill:
-        """Tell whether a mirror would have the same messages after a stop, even if it started empty."""
+        """Return how much of a mirror its origin could restore if the mirror restarted empty."""
         if is_system_view(mirror.config.mirror or "", mirror.config.storage):
             return Refill.WHOLE
         found = {_refill(mirror, origin, self._cluster.observed_at) for origin in self.of(mirror)}
@@ -132,7 +133,7 @@ def _max_age(config: StreamConfig) -> float:
 
 
 def _limit(config: StreamConfig, key: str) -> float:
-    """Return a limit; infinite where there is none."""
+    """Return a limit of a stream; infinite if it is not set."""
     text = _setting(config, key)
     return (float(text) if text.isdecimal() else 0.0) or float("inf")
 

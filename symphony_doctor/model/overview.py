@@ -17,10 +17,10 @@ class NodeState(StrEnum):
 
 
 class NodeView(Struct, frozen=True):
-    """A node. ``how`` says in a sentence how its state is known; ``version`` is empty where it is not.
+    """A node in the overview. ``how`` is a sentence on how its state is known; ``version`` is empty if unknown.
 
-    ``is_leader`` tells whether it leads the meta group by its own word. ``heard_at``, in Unix seconds, is when
-    a node that is not up was last heard: by a leader, or in its own log. ``where`` is what ``how`` was taken from.
+    With ``is_leader``, the node reports itself as the meta leader. For a node that is not up, ``heard_at`` is its last
+    contact with a leader or its last log line, in Unix seconds. ``where`` is the source of ``how``.
     """
 
     name: str
@@ -35,9 +35,9 @@ class NodeView(Struct, frozen=True):
 class RouteState(StrEnum):
     """State of the connection between two nodes.
 
-    open: a server has it. learned: it is open, though a node is not configured with it. one-way: both servers were
-    asked, and one alone has it. broken: there is none, and both are up, or the address fails. down: one of the two
-    is down.
+    open: a server reports the route. learned: it is open, but missing from a node's configuration. one-way: both
+    servers were queried, and only one reports it. broken: it is not open although both nodes are up, or its address
+    fails. down: one of the two nodes is down.
     """
 
     OPEN = "open"
@@ -49,10 +49,9 @@ class RouteState(StrEnum):
 
 
 class RouteView(Struct, frozen=True):
-    """The route between two nodes, by their names; ``why`` says in a sentence how its state is known.
+    """The route between two nodes, by their names. ``why`` is a sentence on how its state is known.
 
-    ``lacking`` are those of the two that are not configured with it, where it is learned, or do not have it, where
-    it is one-way.
+    ``lacking`` are the nodes that do not configure a learned route, or do not report a one-way route.
     """
 
     one: str
@@ -65,9 +64,9 @@ class RouteView(Struct, frozen=True):
 class CopyState(StrEnum):
     """State of a stream's copy on a node.
 
-    By the leader's word: leader, replica, lagging, offline (not heard, or its server is down), none (not
-    assigned to this node). absent: assigned, and the server or its directory does not have it. Where no
-    leader told: held (by its server, its directory or the log of the meta group), unknown.
+    Reported by the leader: leader, replica, lagging, offline (no contact, or its server is down), none (not assigned to
+    this node). absent: assigned but missing on the server or its disk. Without a leader's report: held (by the server,
+    its directory or the meta group's log), unknown.
     """
 
     LEADER = "leader"
@@ -81,11 +80,14 @@ class CopyState(StrEnum):
 
 
 FAULTY = frozenset({CopyState.LAGGING, CopyState.OFFLINE, CopyState.ABSENT})
-"""The states of a copy that does not protect what its stream holds."""
+"""The states in which a copy does not protect the stream's messages."""
 
 
 class Copy(Struct, frozen=True, gc=False):
-    """A stream's copy on a node: ``lag`` in operations, ``heard_at`` in Unix seconds where its leader misses it."""
+    """A stream's copy on a node.
+
+    ``lag`` is in operations; ``heard_at`` is an offline copy's last contact (Unix time).
+    """
 
     state: CopyState
     lag: int = 0
@@ -93,10 +95,10 @@ class Copy(Struct, frozen=True, gc=False):
 
 
 class Placement(Struct, frozen=True, gc=False):
-    """Where a stream is: a copy for each node, in the order of the overview's nodes.
+    """The placement of a stream: one copy for each node, in the order of the overview's nodes.
 
-    ``elsewhere`` are members that are no node of the cluster. ``has_leader`` is ``None`` where no server was
-    asked. ``unplaced`` is the number of configured replicas that no server stores.
+    ``elsewhere`` are its peers that are not nodes of the cluster. ``has_leader`` is ``None`` if no server was queried.
+    ``unplaced`` is the number of configured replicas that no server stores.
     """
 
     stream: str
@@ -111,18 +113,18 @@ class Placement(Struct, frozen=True, gc=False):
 
     @property
     def is_faulty(self) -> bool:
-        """Tell whether it lacks its leader, a member, or a working copy that it is assigned."""
+        """Tell whether the stream has no leader, a replica on no node, or a faulty copy."""
         return self.has_leader is False or bool(self.elsewhere or self.unplaced) or _is_any_faulty(self.copies)
 
 
 @lru_cache(maxsize=256)
 def _is_any_faulty(copies: tuple[Copy, ...]) -> bool:
-    """Tell whether a copy does not work: thousands of streams have the same few placements."""
+    """Tell whether a copy is faulty. Cached, because thousands of streams share a few placements."""
     return any(copy.state in FAULTY for copy in copies)
 
 
 class MomentKind(StrEnum):
-    """What happened: to a server, or what its log complains of (``LogKind``)."""
+    """The kind of an event in the timeline: a change of a server's state, or a ``LogKind``."""
 
     STARTED = "started"
     RELOADED = "reloaded"
@@ -150,10 +152,10 @@ class MomentKind(StrEnum):
 
 
 class Moment(Struct, frozen=True):
-    """Something that happened on a node, from ``at`` to ``until`` in Unix seconds; ``None`` without a time.
+    """An event on a node, from ``at`` to ``until`` in Unix seconds; ``None`` if the time is unknown.
 
-    ``count`` is the number of lines of a complaint, 0 for what is none; ``text`` is its last line, and ``where``
-    its place. ``is_over`` tells that quorum or routes were made after the complaint.
+    For a problem in the log, ``count`` is the number of lines, ``text`` the last line and ``where`` its location. Other
+    events have a ``count`` of 0. With ``is_over``, the quorum or the routes were restored afterwards.
     """
 
     at: float | None
@@ -176,4 +178,4 @@ class Overview(Struct, frozen=True):
 
 
 EMPTY = Overview()
-"""Nothing at a glance: of a cluster that was not looked at."""
+"""The overview of a cluster that was not examined."""

@@ -21,7 +21,7 @@ class PlannedStep(Struct, frozen=True):
 
 
 class DeclinedStep(Struct, frozen=True):
-    """A finding that an action could repair, and why it is not done."""
+    """A finding that an action could repair, and the reason why the plan omits it."""
 
     finding: str
     code: str
@@ -31,7 +31,7 @@ class DeclinedStep(Struct, frozen=True):
 
 
 class Plan(Struct, frozen=True):
-    """The steps in their order: root causes first, and of equal ones the harmless first."""
+    """The steps of a repair in order: root causes first, then by ascending risk."""
 
     id: str
     steps: tuple[PlannedStep, ...]
@@ -53,7 +53,7 @@ class Verdict(StrEnum):
 
     @property
     def is_made(self) -> bool:
-        """Tell whether the step changed something that is still changed."""
+        """Tell whether the step made a change that is still in effect."""
         return self in {Verdict.FIXED, Verdict.WRITTEN, Verdict.NOT_FIXED, Verdict.WORSE}
 
     @property
@@ -63,7 +63,7 @@ class Verdict(StrEnum):
 
 
 class Outcome(Struct, frozen=True):
-    """A step, its verdict, and a sentence on it. ``differences`` are those of the ledger that are still there."""
+    """A step, its verdict and a sentence on it. ``differences`` are the ledger's differences that remain."""
 
     planned: PlannedStep
     verdict: Verdict

@@ -17,7 +17,7 @@ _THREE, _FIVE = 3, 5
 
 
 def replicas_wanted(nodes: int) -> int:
-    """Return the replica factor for so many nodes: 1 for one or two, 3 for three or four, 5 from five on."""
+    """Return the replica factor for a number of nodes: 1 for one or two, 3 for three or four, 5 for more."""
     if nodes < _THREE:
         return 1
     return _THREE if nodes < _FIVE else _FIVE

@@ -13,9 +13,9 @@ from symphony_doctor.model.raft import name_of_peer, peer_id
 
 
 class Quorum(Struct, frozen=True):
-    """How many of ``size`` peers must be up. ``members`` are the nodes that are peers.
+    """The quorum of a meta group with ``size`` peers. ``members`` are the nodes that are peers.
 
-    ``removed`` are peers that no node is: removed nodes count until somebody removes them as peers.
+    ``removed`` are the stale peers: a removed node counts until it is also removed as a peer.
     """
 
     size: int
@@ -29,7 +29,7 @@ class Quorum(Struct, frozen=True):
 
 
 def quorum_of(cluster: Cluster) -> Quorum:
-    """Return the quorum as the servers count it; where none of them answers, as the disks or the nodes have it."""
+    """Return the meta group's quorum from the servers, else from the disks, else from the number of nodes."""
     every = frozenset(node.name for node in cluster.nodes)
     views = [
         (node, node.jetstream.value.meta)
@@ -49,9 +49,9 @@ def quorum_of(cluster: Cluster) -> Quorum:
 
 
 def absent_members(cluster: Cluster) -> frozenset[str]:
-    """Return the nodes that are up and no part of the meta group.
+    """Return the nodes that are up but not active in the meta group.
 
-    It cannot reach them, their JetStream is off, or they run under the name of another node and wait for a restart.
+    The leader cannot reach them, their JetStream is off, or they run under another node's name until a restart.
     """
     off = {each.name for each in cluster.nodes if isinstance(each.jetstream, Seen) and not each.jetstream.value.enabled}
     off |= {each.name for each in cluster.nodes if _is_misnamed(cluster, each)}
@@ -64,7 +64,7 @@ def absent_members(cluster: Cluster) -> frozenset[str]:
 
 
 def _is_misnamed(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a server runs under the name of another node, though its nats.config has one of its own by now."""
+    """Tell whether a server still runs under another node's name, although its nats.config was corrected."""
     written = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
     return (
         node.is_up
@@ -80,11 +80,11 @@ def _counted(cluster: Cluster, teller: Node, view: MetaView, every: frozenset[st
         peers[peer_id(view.leader)] = view.leader
     at_home = {_peer(node): node.name for node in cluster.nodes}
     if len(peers) == view.size - 1:
-        # a server that follows a leader leaves itself out (jetstream_cluster.go, clusterInfo)
+        # a follower omits itself from the list (jetstream_cluster.go, clusterInfo)
         peers.setdefault(_peer(teller), teller.name)
     if len(peers) < view.size:
         return Quorum(view.size, every)
-    # a node whose own name is not known may be any of them
+    # a node whose server name is unknown may be any of the peers
     is_certain = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
     return Quorum(
         size=view.size,
@@ -94,7 +94,7 @@ def _counted(cluster: Cluster, teller: Node, view: MetaView, every: frozenset[st
 
 
 def _removed(cluster: Cluster, peers: Mapping[str, str], at_home: Mapping[str, str]) -> Iterator[MetaPeer]:
-    """Yield the peers that are not nodes, by their names where these are known or follow from those of the nodes."""
+    """Yield the peers that are not nodes, with their names if known or guessable from the nodes' names."""
     names = [node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen)]
     for peer, label in sorted(peers.items(), key=lambda each: each[1]):
         if peer not in at_home:

@@ -1,4 +1,4 @@
-"""Raft as JetStream does it: how a server is named as a peer."""
+"""Raft peer ids, as JetStream derives them from server names."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ def peer_id(server_name: str) -> str:
 
 
 def name_of_peer(peer: str, names: Iterable[str]) -> str | None:
-    """Find the server name that a peer id follows from, among names that are numbered like those of other servers.
+    """Guess the server name of a peer id by varying the numbers in ``names``, such as ``node4`` from ``node1``.
 
-    Servers forget the name of a peer that they have not heard since their start: ``node4`` beside ``node1``.
+    A server does not know the name of a peer that it has had no contact with since its start.
     """
     for name in dict.fromkeys(names):
         for match in _NUMBER.finditer(name):

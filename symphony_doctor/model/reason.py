@@ -22,7 +22,7 @@ class State(StrEnum):
     TOO_LARGE = "too large"
     INTERRUPTED = "interrupted"
     CONTRADICTORY = "contradictory"
-    """it changed while it was looked at, and again when it was looked at once more"""
+    """it changed while it was read, in both attempts"""
 
 
 class Reason(StrEnum):
@@ -32,13 +32,13 @@ class Reason(StrEnum):
     pattern: str
 
     def __new__(cls, value: str, state: State, pattern: str) -> Self:
-        """Make a reason that is stored as ``value``, with what may be concluded from it and its sentence."""
+        """Create a reason with its stored ``value``, its ``state`` and the ``pattern`` of its sentence."""
         reason = str.__new__(cls, value)
         reason._value_, reason.state, reason.pattern = value, state, pattern
         return reason
 
     REFUSED = "connection refused", State.UNREACHABLE, "{where} refuses connections"
-    """Nothing listens on the port: a host answers, and no server."""
+    """The host responds, but nothing listens on the port."""
     UNRESOLVED = "name does not resolve", State.UNREACHABLE, "{where} does not resolve"
     INVALID_HOST = "invalid host name", State.UNREACHABLE, "{where} is not a valid host name"
     INVALID_PORT = "invalid port", State.UNREACHABLE, "{where} is not a valid address: expected a port from 1 to 65535"
@@ -46,7 +46,7 @@ class Reason(StrEnum):
     RESET = "connection reset", State.UNREACHABLE, "{where} resets connections"
     CLOSED = "connection closed", State.UNREADABLE, "{where} closes connections without a response"
     UNREACHABLE = "unreachable", State.UNREACHABLE, "{where} is unreachable: {detail}"
-    """A connection failed with an error of the system that has no reason of its own; it is the detail."""
+    """A connection failed with a system error that has no specific reason. The detail is that error."""
     CONNECT_TIMED_OUT = (
         "connection timed out",
         State.TIMED_OUT,
@@ -59,7 +59,7 @@ class Reason(StrEnum):
     CONNECTION_FAILED = "connection failed", State.UNREACHABLE, "{where}: the connection failed ({detail})"
     CONNECTION_LOST = "connection lost", State.UNREACHABLE, "{where}: the connection was lost ({detail})"
     NO_RESPONDER = "no responder", State.UNREACHABLE, "{where}: the server no longer responds to requests"
-    """A server that was there does not listen for requests any more."""
+    """A server that responded earlier no longer listens for requests."""
     REQUEST_TIMED_OUT = "request timed out", State.TIMED_OUT, "{where} did not respond in time"
     CREDENTIALS_REFUSED = "credentials refused", State.DENIED, "{where} rejected the credentials ({name})"
     """The name is that of the credentials."""
@@ -77,7 +77,7 @@ class Reason(StrEnum):
     """The name is that of the credentials."""
 
     TOO_MANY_CLIENTS = "too many clients", State.DENIED, "{where} refuses new clients: {detail}"
-    """The detail is the limit, in the words of the server."""
+    """The detail is the server's message about the limit."""
 
     NOT_ALLOWED = "request not allowed", State.DENIED, "{where}: the credentials do not allow this request"
     """The user may send other requests to the system account."""
@@ -152,9 +152,9 @@ class Reason(StrEnum):
     PARTLY_READ = "partly read", State.TIMED_OUT, "{detail}"
     """The detail is how much was read, and what to try."""
     UNREADABLE = "unreadable", State.UNREADABLE, "{where}: {detail}"
-    """The detail is what is wrong there, often in the words of the system."""
+    """The detail is the error, often the message of the operating system."""
     INVALID = "invalid", State.UNREADABLE, "{detail}"
-    """The detail is the message of a parser, which has the place in it."""
+    """The detail is the message of a parser, including the location."""
     WRONG_KIND = "wrong kind", State.UNREADABLE, "{where} is {detail}"
     """The path or the port exists, but is not of the expected kind. The detail names both kinds."""
     TOO_LARGE = "too large", State.TOO_LARGE, "{where} is too large: {detail}"
@@ -166,29 +166,29 @@ class Reason(StrEnum):
     INCOMPLETE_CONFIG = "incomplete configuration", State.UNREACHABLE, "nats.config: {detail}"
     """The detail is which included files and variables of nats.config are unknown."""
     NOT_MOUNTED = "not mounted", State.NOT_ASKED, "{where} cannot be read in the container: it is not mounted"
-    """A path of a container in no volume and no directory of its host: it ends with the container."""
+    """A path in a container is on no volume and no host directory, so it is lost with the container."""
 
     INTERRUPTED = "interrupted", State.INTERRUPTED, "interrupted before it was read"
     OFFLINE = "offline", State.NOT_ASKED, "no network (--offline)"
     NO_CREDENTIALS = "no credentials", State.NOT_ASKED, "no access to the system account"
     NO_DIRECTORY = "no directory given", State.NOT_ASKED, "its files were not read (--ssh, --node)"
     NOT_GIVEN = "not given", State.NOT_ASKED, "no {detail}"
-    """The detail is what was not given, with its option."""
+    """The detail is the missing input, with its option."""
     NO_LOG = "no log", State.NOT_ASKED, "{detail}; use --log"
     """The detail is why the log that the configuration names cannot be read."""
     NOT_REQUESTED = "not requested", State.NOT_ASKED, "not requested"
     ONE_SAMPLE = "one sample", State.NOT_ASKED, "only one sample was taken; use --samples 2"
     UNKNOWN = "unknown", State.NOT_ASKED, "{detail} is unknown"
-    """The detail is what would have to be known first."""
+    """The detail is the unknown value that this evidence depends on."""
 
     LACKS = "lacks", State.ABSENT, "{name} has no {detail}"
-    """The name is that of a file, a server or a program, the detail what it does not have."""
+    """The name is that of a file, a server or a program. The detail is the missing part."""
     NOT_CLUSTERED = "not in a cluster", State.ABSENT, "the server is not in a cluster"
     NO_CONTAINER = "not in a container", State.ABSENT, "is not read in a container"
     UNRELATED = "unrelated", State.ABSENT, "it does not forward to a node of the cluster"
     """A load balancer forwards to other servers."""
     NO_AFFINITY = "no affinity", State.ABSENT, "{detail}"
-    """The detail is how a load balancer chooses a server instead, in the words of its configuration."""
+    """The detail is how a load balancer chooses a server instead, quoted from its configuration."""
     UNDECIDED = (
         "undecided by the configuration",
         State.UNREADABLE,
@@ -212,6 +212,6 @@ class Reason(StrEnum):
 
 
 def sentence(reason: Reason, where: str, detail: str = "", name: str = "") -> str:
-    """Return the sentence for a reason. Without ``where`` its subject is left out, as in "refuses connections"."""
+    """Return the sentence for a reason. Without ``where`` it has no subject, as in "refuses connections"."""
     found = reason.pattern.format(where=where, detail=detail, name=name).lstrip(" :")
     return f"{found} ({detail})" if detail and "{detail}" not in reason.pattern else found

@@ -1,8 +1,8 @@
-"""Which replicas of a stream have its messages, by what each server reports of its own copy.
+"""Whether the replicas of a stream are in sync, from each server's report of its own copy.
 
-A leader calls a replica current as soon as it follows the Raft log, while it may still fetch the messages. Servers
-are not asked at the same instant, so the copies of a busy stream always differ. A second sample decides: a replica
-is in sync if it has by then what the most advanced copy had in the first.
+A leader reports a replica as current once it follows the Raft log, while it may still fetch the messages. Servers are
+not queried at the same instant, so the copies of a busy stream always differ. A second sample decides: a replica is in
+sync if it has reached the highest sequence of the first sample.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ class Shortfall(Struct, frozen=True):
 
 
 class Group(Struct, frozen=True):
-    """The replicas of a stream, by the names of their servers. ``size`` is what the quorum is counted from.
+    """The replicas of a stream, by server name. The quorum is computed from ``size``.
 
-    ``doubtful`` were behind in the only sample, and are current by the leader. For those that are
-    ``unseen`` there is only the leader's word: their servers were not asked.
+    ``doubtful`` replicas were behind in the only sample, but the leader reports them as current. ``unseen`` replicas
+    are known only from the leader's report, because their servers were not queried.
     """
 
     size: int
@@ -43,7 +43,7 @@ class Group(Struct, frozen=True):
 
 
 class ReplicaSync:
-    """Compares the copies of the streams of a cluster."""
+    """Comparison of the replicas of every stream in a cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -79,7 +79,7 @@ class ReplicaSync:
     def _lacking(
         self, members: Collection[str], copies: _States, before: _States | None, stopping: Collection[str]
     ) -> dict[str, int]:
-        """Return by how many messages each copy is short. A server that could not be asked is not in it."""
+        """Return the number of messages that each copy lacks. Servers that could not be queried are omitted."""
         wanted = max((each.last_sequence for each in copies.values()), default=0)
         if before is not None:
             wanted = min(wanted, max((each.last_sequence for each in before.values()), default=0))
@@ -105,7 +105,7 @@ class ReplicaSync:
 
     @cached_property
     def _complete(self) -> frozenset[str]:
-        """Servers that listed all their streams: one that is not in the list has no messages there."""
+        """The servers that listed all their streams, so that an unlisted stream has no messages there."""
         nodes = self._cluster.nodes
         return frozenset(
             each.peer_name for each in nodes if isinstance(each.jetstream, Seen) and each.jetstream.lacking is None
@@ -113,7 +113,7 @@ class ReplicaSync:
 
 
 def _follows(replica: Replica, own: StreamState | None, before: _States | None) -> bool:
-    """Tell whether a replica takes part in its group. Under load, a leader calls it current only now and then."""
+    """Tell whether a replica follows its leader. Under load, a leader reports it as current only at times."""
     if replica.offline or replica.current or before is None:
         return replica.current and not replica.offline
     was_current = any(
@@ -128,12 +128,12 @@ def _follows(replica: Replica, own: StreamState | None, before: _States | None) 
 
 
 def _with_gaps(copies: _States, before: _States | None, stopping: Collection[str]) -> dict[str, int]:
-    """Return the copies that stay, if all of them have fewer messages than one that stops, while none changes."""
+    """Return the shortfall of each remaining copy, if the stream is idle and a stopping copy has more than all."""
     most = max((each.messages for name, each in copies.items() if name in stopping), default=0)
     short = {name: most - each.messages for name, each in copies.items() if name not in stopping}
     if not short or min(short.values()) <= 0:
         return {}
-    # of other streams, each replica removes acknowledged messages by itself
+    # with interest or work-queue retention, each replica removes acknowledged messages independently
     if any(dict(each.config.settings).get("retention", "limits").strip('"') != "limits" for each in copies.values()):
         return {}
     is_at_rest = before is None or all(

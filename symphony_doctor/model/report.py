@@ -15,7 +15,7 @@ from symphony_doctor.model.overview import EMPTY, Overview
 
 
 class Status(StrEnum):
-    """The outcome of one rule: crashed beats failed, failed beats skipped, skipped beats passed."""
+    """The outcome of one check. If several apply, the order of precedence is crashed, failed, skipped, passed."""
 
     PASSED = "passed"
     SKIPPED = "skipped"
@@ -24,7 +24,7 @@ class Status(StrEnum):
 
 
 class CheckResult(Struct, frozen=True):
-    """Outcome of one check. ``reason`` says what was missing or how it crashed; time in milliseconds."""
+    """The outcome of one check. ``reason`` describes the missing evidence or the crash."""
 
     code: str
     name: str
@@ -33,11 +33,11 @@ class CheckResult(Struct, frozen=True):
     duration_ms: float
     origin: str
     unproven: bool = False
-    """skipped for want of evidence that was asked for, not of evidence nobody asked for"""
+    """skipped because requested evidence is missing; false if the evidence was never requested"""
     severity: Severity | None = None
-    """the rule's own, which a finding of it may differ from"""
+    """the check's default severity; a finding can have another"""
     explanation: str = ""
-    """what `checks explain` says, for the formats that carry it along"""
+    """the text of `checks explain`, for the formats that include it"""
     gaps: tuple[Gap, ...] = ()
     """the missing evidence that ``reason`` describes"""
     passed_on: tuple[str, ...] = ()
@@ -45,7 +45,7 @@ class CheckResult(Struct, frozen=True):
     is_applicable: bool = True
     """false for a check of containers where the nodes run in none"""
     is_version_1: bool = False
-    """the check is for version 1 of the API, in which it was enough to pass on the nodes that were asked for"""
+    """the check is for version 1 of the API, in which a pass on the requested nodes was enough"""
 
 
 class ReportedFinding(Struct, frozen=True):
@@ -68,13 +68,13 @@ class ReportedFinding(Struct, frozen=True):
 
 
 class NodeCoverage(Struct, frozen=True):
-    """What a node was looked at by (such as ``files``, ``nats``, ``account``, ``info``), and what could not be had."""
+    """The sources of a node's evidence (``files``, ``nats``, ``account``, ``info``), and the missing evidence."""
 
     name: str
     sources: tuple[str, ...]
     missing: tuple[str, ...]
     config: str = ""
-    """the path of its nats.config, where that is known"""
+    """the path of its nats.config, if known"""
 
 
 class EarlierFinding(Struct, frozen=True):
@@ -87,9 +87,9 @@ class EarlierFinding(Struct, frozen=True):
 
 
 class BaselineChanges(Struct, frozen=True):
-    """What a report was narrowed by: an earlier one, made ``at`` (RFC 3339), and what became of its findings.
+    """The findings of a baseline report made ``at`` (RFC 3339), grouped by their state in this run.
 
-    ``unknown`` are those whose rules cannot decide any more: they are not called gone.
+    ``unknown`` are the findings whose checks are now skipped. They do not count as gone.
     """
 
     at: str
@@ -99,7 +99,7 @@ class BaselineChanges(Struct, frozen=True):
 
 
 class CustomThreshold(Struct, frozen=True):
-    """A threshold by which a rule judged, and its usual one."""
+    """A custom threshold that a check used. ``usual`` is its default."""
 
     code: str
     name: str
@@ -108,7 +108,7 @@ class CustomThreshold(Struct, frozen=True):
 
 
 class CertificateExpiry(Struct, frozen=True):
-    """The end of the certificate of a port in Unix seconds. ``is_live``: the server uses it; else it is in a file."""
+    """The expiry of a port's certificate in Unix seconds. With ``is_live`` the server uses it; else it is in a file."""
 
     node: str
     port: str
@@ -117,7 +117,7 @@ class CertificateExpiry(Struct, frozen=True):
 
 
 class JwtExpiry(Struct, frozen=True):
-    """The end of a JWT in Unix seconds. ``kind`` is operator, account or user, and ``subject`` its public key."""
+    """The expiry of a JWT in Unix seconds. ``kind`` is operator, account or user, and ``subject`` its public key."""
 
     kind: str
     subject: str
@@ -128,8 +128,8 @@ class JwtExpiry(Struct, frozen=True):
 class MuteState(StrEnum):
     """State of a mute.
 
-    active: it mutes something; worse: what it was for is worse than it was; expired: its last day is over;
-    unused: there is nothing to mute; undecided: its rule could not decide, or did not run.
+    active: it mutes a finding. worse: the finding exceeds the mute's severity. expired: its last day has passed.
+    unused: no finding matches. undecided: its check was skipped or did not run.
     """
 
     ACTIVE = "active"
@@ -140,10 +140,10 @@ class MuteState(StrEnum):
 
 
 class MuteResult(Struct, frozen=True):
-    """A mute and what became of it. ``limit`` is the worst that it mutes.
+    """A mute and its effect in this run. ``limit`` is the highest severity that it mutes.
 
-    ``findings`` are the ids of what it mutes, without what is folded beneath these; ``over`` of what it would mute
-    if it were not over.
+    ``findings`` are the ids of the muted findings, without those that they explain. ``over`` are the ids of matching
+    findings that are not muted, because the mute has expired or they are worse.
     """
 
     mute: Mute
@@ -154,7 +154,7 @@ class MuteResult(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """Everything a renderer needs. ``generated_at`` in Unix seconds; findings stand root cause first."""
+    """Everything a renderer needs. ``generated_at`` is in Unix seconds. Root causes come first in ``findings``."""
 
     doctor_version: str
     generated_at: float
@@ -163,37 +163,37 @@ class Report(Struct, frozen=True):
     results: tuple[CheckResult, ...]
     findings: tuple[ReportedFinding, ...]
     problems: tuple[str, ...]
-    """what could not be used at all: a broken plugin, a source that failed as a whole"""
+    """errors that made something unusable, such as a broken plugin or a source that failed completely"""
     unseen: tuple[str, ...] = ()
-    """evidence that was asked for, could not be had and is of no node: why, in a sentence each"""
+    """one sentence for each piece of requested evidence that is missing and belongs to no node"""
     overview: Overview = EMPTY
     """the cluster at a glance, for the formats that draw it"""
     since: BaselineChanges | None = None
-    """where ``findings`` has only what is new or worse: since when, and what became of the others"""
+    """the comparison with a baseline; if set, ``findings`` has only new or worse findings"""
     muted: tuple[ReportedFinding, ...] = ()
-    """the findings that are muted, with what is folded beneath them: none of them is in ``findings``"""
+    """the muted findings and those that they explain; none of them is in ``findings``"""
     mutes: tuple[MuteResult, ...] = ()
-    """every mute there is, and what became of it"""
+    """every mute, with its effect"""
     thresholds: tuple[CustomThreshold, ...] = ()
-    """the thresholds that are not the usual ones, of rules that ran"""
+    """the custom thresholds of the checks that ran"""
 
     is_interrupted: bool = False
-    """the gathering was ended before it was complete: what was not there by then is missing"""
+    """the collection of evidence was interrupted, so some is missing"""
     has_unread_config: bool = False
     """a configuration file that was asked for could not be read"""
     access: tuple[UsedAccess, ...] = ()
     """how the state of the servers was obtained, with the names of accounts in place of their keys"""
     next_command: tuple[str, ...] = ()
-    """the arguments of the command that would see what this run could not"""
+    """the arguments of a command that would collect the evidence that this run lacks"""
     differences: tuple[str, ...] = ()
-    """what differs from the state before a repair, in a sentence each: no check can see that afterwards"""
+    """one sentence for each difference from the state before a repair, which no check can detect afterwards"""
     certificates: tuple[CertificateExpiry, ...] = ()
     jwts: tuple[JwtExpiry, ...] = ()
-    """of the JWTs that expire"""
+    """the expiry of each JWT that has one"""
 
     @property
     def applicable(self) -> tuple[CheckResult, ...]:
-        """Return the results that count in a report for people."""
+        """Return the results of the checks that apply to this cluster, which reports for people count."""
         return tuple(result for result in self.results if result.is_applicable)
 
     @property
@@ -203,9 +203,9 @@ class Report(Struct, frozen=True):
 
     @property
     def is_unproven(self) -> bool:
-        """Tell whether evidence that was asked for could not be had: what was not found may still be there.
+        """Tell whether requested evidence is missing, so that the run may have missed faults.
 
-        Where every check was skipped, or no node has anything to look at, nothing is proven either.
+        Also true if every check was skipped, or if no node has a source of evidence.
         """
         nothing = bool(self.results) and (
             all(each.status is Status.SKIPPED and not (each.is_version_1 and each.passed_on) for each in self.results)
@@ -215,7 +215,7 @@ class Report(Struct, frozen=True):
 
     @property
     def is_partial(self) -> bool:
-        """Tell whether a node is known by its name or its greeting alone: there may be more nodes, and faults."""
+        """Tell whether only the name or the greeting of a node is known, so that there may be more nodes and faults."""
         sources = [set(node.sources) for node in self.nodes]
         # an ordinary account adds to the files of one node; alone it sees too little
         enough = {"files", "nats", "account"} if any("files" in each for each in sources) else {"files", "nats"}
@@ -223,7 +223,7 @@ class Report(Struct, frozen=True):
 
     @property
     def is_healthy(self) -> bool:
-        """Tell whether nothing above info was found and all evidence that was asked for is in."""
+        """Tell whether nothing above info was found and no requested evidence is missing."""
         return all(found.severity <= Severity.INFO for found in self.findings) and not self.is_unproven
 
     def count(self, severity: Severity) -> int:
@@ -231,5 +231,5 @@ class Report(Struct, frozen=True):
         return sum(found.severity is severity for found in self.findings)
 
     def results_of(self, status: Status) -> tuple[CheckResult, ...]:
-        """Return the rules with that outcome."""
+        """Return the results with that status."""
         return tuple(result for result in self.results if result.status is status)

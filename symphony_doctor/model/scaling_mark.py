@@ -18,7 +18,7 @@ _VALUE: Final = re.compile(r"replicas=([1-5]) held=([01]) upstreams=([0-9]{1,6})
 
 
 class Mark(Struct, frozen=True):
-    """What a scaling still has to reach.
+    """The target of a scaling in progress.
 
     ``is_held``: the stream has limits retention in place of interest retention. ``upstreams`` is the number of origins
     that it followed before.
@@ -56,7 +56,7 @@ def with_mark(config: Mapping[str, Any], mark: Mark) -> dict[str, Any]:
 
 
 def without_mark(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the configuration that the owner of a stream gave it."""
+    """Return a stream's configuration as it was before the mark was set."""
     mark = mark_of(config)
     held = {"retention": "interest"} if mark is not None and mark.is_held else {}
     metadata = {key: value for key, value in (config.get("metadata") or {}).items() if key != MARK}
@@ -69,6 +69,6 @@ def pinned(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def unpinned(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the configuration that the owner of a consumer gave it."""
+    """Return a consumer's configuration as it was before it was pinned."""
     metadata = dict(config.get("metadata") or {})
     return {**config, "num_replicas": 0, "metadata": metadata} if metadata.pop(MARK, None) else dict(config)

@@ -11,7 +11,7 @@ from symphony_doctor.model.identity import Token
 class Greeting(Struct, frozen=True):
     """INFO, the first line of a client port, before any authentication.
 
-    ``tls_first`` tells a port that says it only after the TLS handshake (``handshake_first``).
+    With ``tls_first``, the port sends it only after the TLS handshake (``handshake_first``).
     """
 
     server_name: str
@@ -26,9 +26,9 @@ class Greeting(Struct, frozen=True):
 
 
 class RouteGreeting(Struct, frozen=True):
-    """INFO of a route port: who answers behind a route's address.
+    """INFO of a route port, which identifies the server at a route's address.
 
-    A port with ``tls`` tells its name only to a server that the cluster trusts: the names are empty.
+    With ``tls`` the names are empty, because the port reveals them only to a server that the cluster trusts.
     """
 
     server_name: str
@@ -40,10 +40,9 @@ class RouteGreeting(Struct, frozen=True):
 
 
 class Listener(Struct, frozen=True):
-    """A port of a server by its own word (VARZ).
+    """A port of a server, as the server reports it (VARZ).
 
-    ``not_after`` is the end of its certificate in Unix
-    seconds (servers from 2.11).
+    ``not_after`` is the expiry of its certificate in Unix seconds (servers from 2.11).
     """
 
     port: Port
@@ -56,12 +55,11 @@ class Listener(Struct, frozen=True):
 class Server(Struct, frozen=True):
     """VARZ: identity, addresses and times of one server. Times are Unix seconds.
 
-    ``clock_offset`` is its clock less that of the doctor's machine, in seconds; it may be wrong by half of
-    ``round_trip``, the seconds between question and answer. ``slow_consumers`` counts since the start;
-    ``slow_routes`` are those of them that were routes to other servers. ``max_connections`` is 0 without a limit.
-    ``ha_assets`` are the replicated streams and consumers on the server; ``max_ha_assets`` is 0 without a limit.
-    ``settings`` are those of nats.config that VARZ has, by key.
-    ``account_connections`` are the clients of each account on this server; ``None`` where it did not tell.
+    ``clock_offset`` is the server's clock minus the doctor's, in seconds. Its error is at most half of ``round_trip``,
+    the seconds between request and response. ``slow_consumers`` counts since the start; ``slow_routes`` is the part of
+    it that was routes. ``max_connections`` is 0 without a limit. ``ha_assets`` are the replicated streams and consumers
+    on the server; ``max_ha_assets`` is 0 without a limit. ``settings`` are the nats.config settings that VARZ contains,
+    by key. ``account_connections`` are the clients of each account on this server; ``None`` if not reported.
     """
 
     server_id: str
@@ -96,7 +94,7 @@ class Server(Struct, frozen=True):
     unique_tag: str = ""
 
     def listener(self, port: Port) -> Listener | None:
-        """Return what the server says of one of its ports; ``None`` where it listens on none."""
+        """Return the listener of that port; ``None`` if the server has none."""
         return next((each for each in self.listeners if each.port is port), None)
 
 
@@ -115,11 +113,11 @@ class Ping(Struct, frozen=True):
 
 
 class LostClient(Struct, frozen=True):
-    """A client whose connections a server ended for one reason, in the server's words (CONNZ).
+    """A client whose connections a server closed for one ``reason``, as the server reports it (CONNZ).
 
-    ``user`` are the claims of the JWT that it showed. Without one it is ``None``, and ``program`` is the name that the
-    client gives itself. ``host`` is its address, ``count`` the number of these connections, and ``last_at`` the end of
-    the last one in Unix seconds.
+    ``user`` has the claims of the client's JWT. Without a JWT it is ``None``, and ``program`` is the client's
+    connection name. ``host`` is its address, ``count`` the number of these connections, and ``last_at`` the end of the
+    last one in Unix seconds.
     """
 
     reason: str
@@ -131,10 +129,10 @@ class LostClient(Struct, frozen=True):
 
 
 class DiskWaits(Struct, frozen=True):
-    """Threads of a server: how many of them have waited for one read or write of a disk for so many seconds.
+    """Disk stalls of a server: ``waiting`` of its ``threads`` have waited ``seconds`` for one read or write.
 
-    ``percent`` is the part of the last minute in which at least one waited for a disk, as Linux counts it for the
-    cgroup of the server (io.pressure). It is 0 where Linux does not count it.
+    ``percent`` is the share of the last minute in which at least one thread waited for a disk. It comes from
+    io.pressure of the server's cgroup, and is 0 if Linux does not count it.
     """
 
     waiting: int
@@ -154,7 +152,7 @@ class CpuThrottling(Struct, frozen=True):
 
     @property
     def percent(self) -> float:
-        """Return in how many percent of the periods the server was stopped."""
+        """Return the percentage of periods in which the server was throttled."""
         return 100 * self.throttled / self.periods if self.periods else 0.0
 
 
@@ -169,14 +167,14 @@ class MemoryUse(Struct, frozen=True):
 
     @property
     def percent(self) -> float:
-        """Return how many percent of the limit are used."""
+        """Return the percentage of the limit in use."""
         return 100 * self.used / self.limit if self.limit else 0.0
 
 
 class Route(Struct, frozen=True):
     """The connections of one server to one other (ROUTEZ), grouped by the remote's name.
 
-    ``connections`` counts the pool and the pinned accounts; ``accounts`` are the pinned ones seen.
+    ``connections`` counts the pool and the routes of pinned accounts. ``accounts`` are those pinned accounts.
     """
 
     remote_name: str
@@ -189,7 +187,7 @@ class Route(Struct, frozen=True):
 class ForeignServer(Struct, frozen=True):
     """A server of another cluster that servers of this one have routes to.
 
-    ``client_address`` is where it refused the credentials that this cluster accepts, and ``why`` says so. ``routed_by``
+    At ``client_address`` it rejected the credentials that this cluster accepts; ``why`` is that error. ``routed_by``
     are the nodes with a route to it.
     """
 
@@ -200,7 +198,7 @@ class ForeignServer(Struct, frozen=True):
 
 
 class Health(Struct, frozen=True):
-    """HEALTHZ: ``ok`` and, where it is not, the server's own words."""
+    """The result of HEALTHZ. ``problems`` are the server's error messages."""
 
     ok: bool
     problems: tuple[str, ...]

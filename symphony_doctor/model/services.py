@@ -1,4 +1,4 @@
-"""Answers of services: the HTTP endpoints of a node, and the cluster information service."""
+"""Responses of the HTTP endpoints of a node, and of the cluster information service."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from msgspec import Struct
 
 
 class UiAnswer(Struct, frozen=True):
-    """One endpoint of a UI port. ``status`` is ``None`` where nothing came back that is HTTP.
+    """The response of one endpoint of a UI port. ``status`` is ``None`` without an HTTP response.
 
-    ``words`` say what came instead of an answer, or what the body says of the instance's components.
+    ``words`` describe the failure, or the state of the instance's components according to the body.
     """
 
     path: str
@@ -17,12 +17,12 @@ class UiAnswer(Struct, frozen=True):
 
     @property
     def ok(self) -> bool:
-        """Tell whether the answer is 200."""
+        """Tell whether the status is 200."""
         return self.status == 200  # noqa: PLR2004 - HTTP's OK
 
 
 class Ui(Struct, frozen=True):
-    """What a node's UI port answered. ``refused``: the host answers, and nothing listens on the port."""
+    """The responses of a node's UI port. With ``refused``, the host is up but nothing listens on the port."""
 
     address: str
     refused: bool
@@ -30,6 +30,6 @@ class Ui(Struct, frozen=True):
 
 
 class ClusterInfo(Struct, frozen=True):
-    """The answer of ``cirata.services.cluster.info``: the replica count that extensions are told."""
+    """The response of ``cirata.services.cluster.info``: the replica count that extensions receive."""
 
     replicas: int

@@ -1,4 +1,4 @@
-"""Evidence with other texts in it."""
+"""Find and replace the strings in evidence, at any depth."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ from symphony_doctor.model.jetstream import StreamDirectory
 T = TypeVar("T")
 
 Change = Callable[[str, str], str]
-"""Returns another text for the text of a field, which is named as ``Class.field``."""
+"""A function that maps a string and the name of its field, as ``Class.field``, to the replacement."""
 
 Changes = Mapping[str, Callable[[Any], Any]]
-"""Returns another list for the list of some fields, as a whole."""
+"""Functions that replace a whole tuple, by the name of its field."""
 
 _ORDERS: Final[Mapping[type, Callable[[Any], Any]]] = {
     StreamDirectory: attrgetter("account", "name"),
     AccountFile: attrgetter("name"),
 }
-"""The orders that lists of thousands have, by which what is alike can be written together."""
+"""The sort keys of long lists. Sorted lists let equal items be stored together."""
 
 _LONG: Final = 64
-"""Items of a list from which on most values of their fields repeat."""
+"""The length from which most field values of a list's items repeat."""
 
 _SCALARS: Final = frozenset({int, float, bool, type(None)})
-"""Most values: a lookup excludes them faster than ``isinstance`` with the metaclass of ``Struct``."""
+"""The most common types. A lookup excludes them faster than ``isinstance`` with the metaclass of ``Struct``."""
 
 
 def with_texts(value: T, change: Callable[[str], str]) -> T:
@@ -40,21 +40,22 @@ def with_texts(value: T, change: Callable[[str], str]) -> T:
 
 
 def with_fields(value: T, change: Change, changes: Changes | None = None) -> T:
-    """Return evidence with the text of every field changed by what the field is; enumerations and numbers stay.
+    """Return evidence with every string replaced by ``change``, which also gets the field's name.
 
-    Lists that are in the order of their names are so afterwards. What is one value in several places, such as the
-    settings of streams that are alike, is one value afterwards.
+    Enumerations and numbers stay.
+
+    Lists that were sorted by name stay sorted. Shared objects, such as the settings of similar streams, stay shared.
     """
     return _Changing(change, changes or {}).changed(value, "")  # type: ignore[no-any-return] # of the same classes
 
 
 class _Changing:
-    """One pass over evidence."""
+    """One pass of replacements over evidence, which visits each shared object once."""
 
     def __init__(self, change: Change, changes: Changes) -> None:
         self._change = change
         self._changes = changes
-        # the old value is kept, so that no other one gets its id
+        # keep the old value alive, so that no other object reuses its id
         self._done: dict[int, tuple[object, object]] = {}
         self._fields: dict[type, tuple[tuple[str, str], ...]] = {}
 
@@ -93,7 +94,7 @@ class _Changing:
 def texts_in(value: object) -> tuple[str, ...]:
     """Return every text in evidence, each once."""
     found: dict[str, None] = {}
-    # lists that are alike are mostly one value
+    # equal tuples are mostly the same object, so visit each once
     done = set[int]()
     rest: list[Any] = [value]
     while rest:
@@ -111,7 +112,7 @@ def texts_in(value: object) -> tuple[str, ...]:
 
 
 def _distinct_parts(items: Collection[Any]) -> Iterator[Any]:
-    """Yield the items of a list; of structs of one class, each value of their fields once."""
+    """Yield the items of a list. If all are structs of one class, yield each distinct value of their fields instead."""
     kind, *others = set(map(type, items))
     if others or not issubclass(kind, Struct):
         yield from items

@@ -1,7 +1,7 @@
-"""Credentials for repair steps: the given ones, else those of a temporary user.
+"""Credentials for repair steps: those that the user supplied, else those of a temporary user.
 
-A user is made where the symphony.config of a node holds the account's seed or that of one of its signing keys. The seed
-is read at that moment; neither it nor the user is kept or written anywhere.
+A temporary user needs the seed of the account or of one of its signing keys, from a node's symphony.config. The seed is
+read when it is needed. Neither the seed nor the user is kept or written anywhere.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 
 LIFETIME = 180
-"""Seconds that a made user may log in."""
+"""Seconds for which a temporary user is valid."""
 
 _CONFIG_LIMIT = 4 * 1024 * 1024
 _OR_KEYS = ", or --temporary-keys"
 
 
 class RepairAccess(Struct, frozen=True):
-    """Access for repairs: credentials by account, directories on this machine by node, and servers.
+    """The means of a repair: credentials by account, local directories by node, and shells on nodes.
 
     ``remote`` are the nodes whose files are on other hosts, ``shells`` those that may be stopped and started. With
-    ``makes_keys`` an account gets a temporary signing key where there is no other access.
+    ``makes_keys`` an account gets a temporary signing key if there is no other access.
     """
 
     given: Mapping[str, Credentials]
@@ -52,18 +52,18 @@ class RepairAccess(Struct, frozen=True):
     """the nodes whose servers are reached by port forwarding"""
     uses_seeds: bool = True
     resolvers: tuple[str, ...] = ()
-    """the resolver directories of these nodes, with their hosts: they can be outside the nodes' directories"""
+    """the nodes' resolver directories, with their hosts; they can be outside the nodes' directories"""
 
     def has_files(self, node: str) -> bool:
         """Tell whether the files of a node can be changed."""
         return node in self.directories or node in self.remote
 
     def can(self, account: str, cluster: Cluster) -> bool:
-        """Tell whether a user of the account can be had."""
+        """Tell whether the repair can log in to the account, if necessary with a temporary signing key."""
         return self.has_key(account, cluster) or self.can_make_key(account, cluster)
 
     def has_key(self, account: str, cluster: Cluster) -> bool:
-        """Tell whether a user of the account can be had without a change of its JWT."""
+        """Tell whether the repair can log in to the account without changing its JWT."""
         return account in self.given or bool(self._signing_nodes(account, cluster))
 
     def _signing_nodes(self, account: str, cluster: Cluster) -> list[Node]:
@@ -71,7 +71,7 @@ class RepairAccess(Struct, frozen=True):
         return [node for node, _ in self.holders(seeds_needed(account, cluster), cluster)]
 
     async def signer(self, account: str, cluster: Cluster) -> str:
-        """Return a seed that signs users of an account. Raises ``RepairRefused`` where no node has one."""
+        """Return a seed that signs users of an account. Raises ``RepairRefused`` if no node has one."""
         token = newest_token(account, cluster)
         for node in self._signing_nodes(account, cluster):
             content = await self.symphony_config(node.name)
@@ -90,7 +90,7 @@ class RepairAccess(Struct, frozen=True):
         )
 
     def holders(self, keys: frozenset[str], cluster: Cluster) -> list[tuple[Node, frozenset[str]]]:
-        """Return the nodes whose symphony.config holds the seeds of some keys, with these."""
+        """Return each node whose symphony.config contains seeds of ``keys``, with the keys that it has seeds for."""
         found = []
         for node in cluster.nodes:
             config = node.symphony_config
@@ -101,14 +101,14 @@ class RepairAccess(Struct, frozen=True):
         return found
 
     async def read(self, node: str, path: str, limit: int = _CONFIG_LIMIT) -> bytes | None:
-        """Read a file of a node; ``None`` where it cannot be read. Raises ``NodeFailed``."""
+        """Read a file of a node; ``None`` if it cannot be read. Raises ``NodeFailed``."""
         if node in self.remote:
             return await self.remote[node].read(path)
         found = local_files(self.directories[node]).read_file(Path(path), limit)
         return None if isinstance(found, Missing) else found.value
 
     async def account_files(self, account: str, nodes: Iterable[Node]) -> list[bytes]:
-        """Read the files of some nodes that can have a JWT of an account: that of the resolver, and nats.config."""
+        """Read the files of some nodes that can contain an account's JWT: the resolver's file and nats.config."""
         found = []
         for node in (each for each in nodes if self.has_files(each.name)):
             preload = node.preload.value if isinstance(node.preload, Seen) else ()
@@ -127,14 +127,14 @@ class RepairAccess(Struct, frozen=True):
 async def log_in(
     access: Access, reach: RepairAccess, cluster: Cluster, now: float, lifetime: float = LIFETIME
 ) -> Credentials:
-    """Choose given credentials, else make a user. Raises ``RepairRefused`` where neither can be."""
+    """Return the supplied credentials, else a temporary user. Raises ``RepairRefused`` if neither is available."""
     if access.account in reach.given:
         return reach.given[access.account]
     return temporary_user(access, await reach.signer(access.account, cluster), now, lifetime)
 
 
 def missing_credentials(account: str, cluster: Cluster) -> str:
-    """Say which credentials would do."""
+    """Return the error message that names the credentials needed for an account."""
     if account == system_account(cluster) and has_seed(trusted_signers(cluster), cluster):
         return "no access to the system account. Run `symphony-doctor credentials` once, or use --creds FILE"
     if account == system_account(cluster):

@@ -1,7 +1,8 @@
-"""Users of any account of a cluster, for as long as a join or a repair takes.
+"""Logins to any account of a cluster, for the duration of a join or a repair.
 
-In this order: credentials that were given; a seed of the account in symphony.config; where it is asked for, a temporary
-signing key in the account's JWT, signed by the operator's seed in symphony.config and removed afterwards.
+In order of preference: the supplied credentials, a seed of the account in symphony.config, or, if allowed, a temporary
+signing key. That key is added to the account's JWT with the operator's seed from symphony.config, and removed
+afterwards.
 """
 
 from __future__ import annotations
@@ -30,15 +31,15 @@ from symphony_doctor.remedies.resolvers import Copies, push, read_copies
 from symphony_doctor.sources.nats.credentials import Credentials
 
 _API: Final = ("$JS.API.>", "$JS.SNAPSHOT.>")
-"""Requests, and the parts of backups."""
+"""The subjects of JetStream requests and of backup chunks."""
 
 
 class AccountLogins:
-    """Logs in to accounts. ``symphony`` is the text of symphony.config; its seeds are kept in memory alone.
+    """Logins to accounts. ``symphony`` is the text of symphony.config; its seeds are kept only in memory.
 
-    ``note`` is told of each account with its temporary public key before the key is pushed, so that it can be removed
-    after an interruption. ``files`` returns the contents of files that may have a JWT of an account which no running
-    resolver has, such as those of a node that is down.
+    ``note`` is called with the account and its temporary public key before the key is pushed, so that it can be removed
+    after an interruption. ``files`` returns the contents of files that may contain a JWT which no running resolver has,
+    such as those of a node that is down.
     """
 
     def __init__(
@@ -62,11 +63,11 @@ class AccountLogins:
         self._temporary: dict[str, str] = {}
 
     def __repr__(self) -> str:
-        """Show no key."""
+        """Return a representation without secrets."""
         return "AccountLogins()"
 
     async def obstacle(self, system: Client, account: str) -> str:
-        """Return why no user of an account can be had, or an empty text. Nothing is changed."""
+        """Return the reason why a login to the account is impossible, or an empty string. Changes nothing."""
         if account in self._given or account in self._temporary:
             return ""
         copies = await read_copies(system, account)
@@ -90,7 +91,7 @@ class AccountLogins:
     async def log_in(
         self, system: Client, account: str, servers: int, publish: tuple[str, ...] = _API
     ) -> Credentials | None:
-        """Return a user of an account; ``None`` where there is no way to get one.
+        """Return credentials for an account; ``None`` if there is no way to get any.
 
         Raises ``RequestFailed`` if a temporary key is needed, and the JWT cannot be changed safely.
         """
@@ -117,9 +118,9 @@ class AccountLogins:
         return temporary_user(access, seed, time.time(), self._lifetime)
 
     async def remove_key(self, system: Client, account: str, public: str, servers: int) -> bool:
-        """Remove a temporary signing key from an account on all servers, and keep what else its JWT says by now.
+        """Remove a temporary signing key from an account on all servers, and keep the other current claims.
 
-        Tell whether it is known to be gone. Raises ``RequestFailed``.
+        Return true if the removal is confirmed. Raises ``RequestFailed``.
         """
         self._temporary.pop(account, None)
         copies = await read_copies(system, account)
@@ -141,7 +142,7 @@ class AccountLogins:
         return (self._symphony, *(await self._files(account) if self._files else ()))
 
     async def _usable(self, copies: Copies, servers: int) -> Jwt:
-        """Return the newest JWT, if a key in it would let a user in. Raises ``JwtChangeError``."""
+        """Return the newest JWT, if a key added to it would allow a login. Raises ``JwtChangeError``."""
         jwt = copies.newest(servers, await self._read_files(copies.account))
         operator_seed(jwt, self._operators, copies.trusted)
         if validity(jwt, time.time(), 0) in {Validity.EXPIRED, Validity.NOT_YET_VALID}:

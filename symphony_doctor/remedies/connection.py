@@ -1,4 +1,4 @@
-"""Requests on one connection, with the errors of a repair."""
+"""NATS requests on one connection, which raise the exceptions of a repair on failure."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from nats.aio.client import Client
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 
 WINDOW: Final = 3.0
-"""Seconds in which every server must have answered a question to all."""
+"""Seconds to wait for all servers to respond to a broadcast request."""
 
 _POLL: Final = 0.25
 
 
 class Requester(Protocol):
-    """A user of one account. ``Connection`` and ``ActionIO`` both are one."""
+    """A connection to one account. ``Connection`` and ``ActionIO`` both implement it."""
 
     async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
-        """Return the response; raise ``RepairFailed`` or ``RepairUncertain`` where there is none."""
+        """Send a request and return the response. Raises ``RepairFailed`` or ``RepairUncertain`` without one."""
 
     async def change(self, subject: str, body: object) -> dict[str, Any]:
         """Send a request that changes something."""
 
     async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Retry until the condition holds or the time is over; tell which."""
+        """Poll until the condition holds or ``seconds`` have passed. Return true if it holds."""
 
 
 def error_code(answer: Mapping[str, Any]) -> int:
@@ -56,11 +56,11 @@ class Connection:
 
     @property
     def is_lost(self) -> bool:
-        """Tell whether the connection has ended for good."""
+        """Tell whether the connection is permanently closed."""
         return self._client is not None and self._client.is_closed
 
     async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
-        """Ask, and return the JSON object that is answered."""
+        """Send a request, and return the response as a JSON object."""
         payload = b"" if body is None else json.dumps(body).encode()
         client = self._connected()
         try:
@@ -79,7 +79,7 @@ class Connection:
         return answer
 
     async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
-        """Ask every server."""
+        """Send a request to all servers, and return up to ``expect`` responses that arrive in time."""
         client = self._connected()
         answers: list[bytes] = []
         subscription = None
@@ -94,18 +94,21 @@ class Connection:
                         raise RepairFailed(f"no server responds to {subject} for this user")
                     answers.append(message.data)
         except (TimeoutError, nats.errors.Error, OSError):
-            pass  # who has not answered shows in the number of answers
+            pass  # the caller detects missing responses by their number
         if subscription is not None:
             with contextlib.suppress(nats.errors.Error, OSError):
                 await subscription.unsubscribe()
         return tuple(answers)
 
     async def change(self, subject: str, body: object) -> dict[str, Any]:
-        """Send a change."""
+        """Send a request that changes something, and return the response."""
         return await self.ask(subject, body)
 
     async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Wait for a condition; a question that is not answered is asked again, unless the connection is lost."""
+        """Poll until the condition holds or ``seconds`` have passed. Return true if it holds.
+
+        A request without a response is retried, unless the connection is lost.
+        """
         end = time.monotonic() + seconds
         while True:
             with contextlib.suppress(RepairUncertain):

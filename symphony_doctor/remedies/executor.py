@@ -1,7 +1,7 @@
-"""Walks a plan: looks again before each batch of steps, takes it, and looks whether it helped.
+"""Execution of a repair plan: diagnose before each batch of steps, apply it, and verify the result.
 
-Nothing is done that is not in the plan: before each batch the plan of its findings is made anew from fresh
-evidence, and a step that comes out otherwise is refused.
+Only planned steps run. Before each batch, its findings are planned again from fresh evidence. A step that differs from
+the original plan is refused.
 """
 
 from __future__ import annotations
@@ -53,23 +53,23 @@ from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.deadline import pause_after
 
 SETTLE = 20.0
-"""Seconds in which a repair must show in what the cluster says of itself."""
+"""Seconds within which the cluster's reports must show the effect of a repair."""
 
 _PAUSE = 0.5
 _MOST = 100
-"""Steps of one batch: a temporary user may log in for some minutes."""
+"""Maximum steps in one batch, because a temporary user is valid for only some minutes."""
 
 _MOST_STREAMS = 1000
-"""Streams of one batch. Their user lasts longer, and each diagnosis in between reads all of them."""
+"""Maximum streams in one scaling batch. Its user lasts longer, and each diagnosis between batches reads all streams."""
 
 _SCALING_LASTS = 6 * 3600.0
-"""Seconds: a server closes the connection of a user that expires, and large streams are copied for hours."""
+"""Lifetime in seconds of a user for scaling. Servers disconnect expired users, and large streams take hours."""
 
 _ALL_STREAMS = 30.0
 """Seconds in which a server must list all streams of an account."""
 
 _ATTEMPTS = 2
-"""Failures of one kind of repair after which no further one is tried."""
+"""Failures of one kind of repair after which the others of that kind are skipped."""
 
 _FAILS = "the same repair failed for others"
 _MOST_SUBJECTS = 8
@@ -94,7 +94,7 @@ Record = Callable[[Mapping[str, object]], None]
 
 
 class _Made(Struct, frozen=True):
-    """A step that was taken, what its action said, and whether that was an error."""
+    """An applied step, with its action's message and whether that is an error."""
 
     planned: PlannedStep
     words: str
@@ -103,7 +103,7 @@ class _Made(Struct, frozen=True):
 
 
 def _judged(made: _Made, action: Action, *, is_gone: bool, new: str) -> Outcome:
-    """Say what became of a step; ``new`` are errors that were not there before."""
+    """Return the outcome of an applied step. ``new`` lists the errors that appeared after it."""
     audit = made.audit
     if audit is not None and audit.is_rolled_back:
         return Outcome(made.planned, Verdict.ROLLED_BACK, audit.words)
@@ -116,7 +116,7 @@ def _judged(made: _Made, action: Action, *, is_gone: bool, new: str) -> Outcome:
         words = f"{made.words}; new findings: {new}. {_way_back(made.planned, action)}"
         return Outcome(made.planned, Verdict.WORSE, words)
     if is_gone:
-        # a server that still runs with the former file is not repaired, whatever the file says
+        # a server that still runs with the former file is not repaired until it restarts
         is_pending = made.planned.step.waits and made.planned.step.afterwards
         return Outcome(made.planned, Verdict.WRITTEN if is_pending else Verdict.FIXED, made.words)
     if made.has_failed:
@@ -131,7 +131,7 @@ def _way_back(planned: PlannedStep, action: Action) -> str:
 
 
 def batches(steps: Iterable[PlannedStep], scaling: Collection[str] = ()) -> list[list[PlannedStep]]:
-    """Put steps together that are verified at once: harmless ones of one action, one account and one cause.
+    """Group the steps that can be verified together: safe ones with the same action, account and cause.
 
     ``scaling`` are the actions that scale streams.
     """
@@ -152,23 +152,23 @@ def batches(steps: Iterable[PlannedStep], scaling: Collection[str] = ()) -> list
 
 
 def _kind(planned: PlannedStep) -> tuple[str, str, str | None]:
-    """Return what repairs have in common that fail together: the rule, the action and the account."""
+    """Return the check, the action and the account of a step. Steps that share these tend to fail together."""
     access = planned.step.access
     return planned.code, planned.step.action, access.account if access else None
 
 
 def _alike(planned: PlannedStep, outcomes: Iterable[Outcome]) -> list[Verdict]:
-    """Return what became of the repairs of the same kind."""
+    """Return the verdicts of the steps of the same kind."""
     return [each.verdict for each in outcomes if _kind(each.planned) == _kind(planned)]
 
 
 def _has_worked(verdicts: Iterable[Verdict]) -> bool:
-    """Tell whether a repair of some has worked, also where it waits for a restart."""
+    """Tell whether any of the repairs succeeded, even if it still waits for a restart."""
     return not {Verdict.FIXED, Verdict.WRITTEN}.isdisjoint(verdicts)
 
 
 def _left_out(planned: PlannedStep, agreed: frozenset[str], alike: Sequence[Verdict]) -> str:
-    """Return why a step is not taken; ``alike`` is what became of the earlier repairs of its kind."""
+    """Return the reason to skip a step, or an empty string. ``alike`` are the verdicts of earlier steps of its kind."""
     if planned.id not in agreed:
         return "not confirmed"
     failed = sum(map(alike.count, (Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED)))
@@ -176,7 +176,7 @@ def _left_out(planned: PlannedStep, agreed: frozenset[str], alike: Sequence[Verd
 
 
 def together(accesses: Iterable[Access | None]) -> Access | None:
-    """Return the access that several steps of one account need; of many streams it names the requests alone."""
+    """Merge the permissions of several steps of one account. For many streams, wildcards replace their names."""
     every = [each for each in accesses if each is not None]
     if not every:
         return None
@@ -195,7 +195,7 @@ def _of_any_stream(subject: str) -> str:
 
 
 class Executor(Struct, frozen=True):
-    """All that walking a plan needs. ``look`` gathers fresh evidence and runs every rule on it.
+    """The executor of a plan, with its dependencies. ``look`` collects fresh evidence and runs every check on it.
 
     ``tell`` gets the progress, ``tell_outcome`` each outcome as soon as it is verified.
     """
@@ -215,7 +215,7 @@ class Executor(Struct, frozen=True):
     join: Callable[[Sequence[NodeShell]], Awaitable[str]] | None = None
 
     async def carry_out(self, plan: Plan, agreed: frozenset[str]) -> tuple[Outcome, ...]:
-        """Take the steps that were agreed to, in order, and return what became of each of them."""
+        """Apply the steps whose ids are in ``agreed``, in order, and return the outcome of each step."""
         self.journal.append(
             *(self._entry(planned.id, journals.PLANNED, planned.step, planned.finding) for planned in plan.steps)
         )
@@ -240,7 +240,7 @@ class Executor(Struct, frozen=True):
                 else:
                     chosen.append(planned)
             if chosen:
-                # what was seen after a batch is what the next one begins with
+                # the diagnosis after one batch is reused as the one before the next
                 is_proven = _has_worked(earlier[_kind(chosen[0])])
                 taken, last = await self._take(chosen, last or await self.look(), is_proven=is_proven)
                 outcomes |= taken
@@ -254,7 +254,7 @@ class Executor(Struct, frozen=True):
     async def _take(
         self, batch: Sequence[PlannedStep], before: Diagnosis, *, is_proven: bool
     ) -> tuple[dict[str, Outcome], Diagnosis]:
-        """Take the steps that are still right, and look again: once for all of them."""
+        """Apply the steps that are still valid. Return their outcomes and one diagnosis made after all of them."""
         outcomes: dict[str, Outcome] = {}
         ready = []
         findings = {each.id: each for each in before.report.findings}
@@ -297,9 +297,9 @@ class Executor(Struct, frozen=True):
     async def _apply_all(
         self, batch: Sequence[PlannedStep], cluster: Cluster, *, is_proven: bool
     ) -> list[_Made | Outcome]:
-        """Take all steps of a batch with one login: several streams at a time, and one file after the other.
+        """Apply the steps of a batch with one login: streams concurrently, files one at a time.
 
-        Where this kind of repair ``is_proven``, none is tried before the others.
+        Unless this kind of repair ``is_proven``, single steps are tried first.
         """
         if not batch:
             return []
@@ -314,11 +314,11 @@ class Executor(Struct, frozen=True):
                 async with turns:
                     return await self._attempt(planned, client, guard)
 
-            # one at a time until one works: what is wrong with the first is often wrong with all
+            # one at a time until one works: the cause of one failure often affects all steps
             results: list[_Made | Outcome] = []
             while not is_proven and len(results) < min(_ATTEMPTS, len(batch)):
                 results.append(last := await one(batch[len(results)]))
-                # a stream that is refused for its own state says nothing of the others
+                # a refusal because of one stream's state does not predict failures of the others
                 is_proven = not last.has_failed if isinstance(last, _Made) else guard is not None
             left = batch[len(results) :]
             results += (
@@ -329,7 +329,7 @@ class Executor(Struct, frozen=True):
             if guard is None:
                 return results
             if client is not None and client.is_closed:
-                # what was sent before the connection ended may have been done
+                # requests sent before the connection closed may have taken effect
                 with suppress(RepairRefused, DoctorError):
                     _, guard.ledger = await self._open_ledger(stack, [each.step for each in batch], cluster)
             return await self._audited(results, guard)
@@ -393,7 +393,7 @@ class Executor(Struct, frozen=True):
             words = await self.actions[step.action].apply(step, self._hands(client, planned.id, record))
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             words = str(error)
-            # a refusal comes before the change, or from the file system that left all as it was
+            # a refusal precedes the change, or comes from a file operation that changed nothing
             if not begun or isinstance(error, RepairRefused | DoctorError):
                 return self._refused(planned, words)
             if isinstance(error, RepairUncertain):
@@ -412,7 +412,10 @@ class Executor(Struct, frozen=True):
         return Outcome(planned, Verdict.REFUSED, f"{words}. Nothing was changed")
 
     def _changed(self, planned: PlannedStep, found: ReportedFinding | None, cluster: Cluster) -> Outcome | None:
-        """Compare the step with what fresh evidence would have planned; ``found`` is its finding in that evidence."""
+        """Return an outcome if fresh evidence makes the step unneeded or invalid, else ``None``.
+
+        ``found`` is the step's finding in that evidence.
+        """
         if found is None:
             return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
         remedy = proposal(found)
@@ -443,11 +446,11 @@ class Executor(Struct, frozen=True):
 
     @property
     def keys(self) -> TemporaryKeys:
-        """Return what adds temporary signing keys to accounts."""
+        """Return the manager of temporary signing keys."""
         return TemporaryKeys(self.reach, self.journal, self.tell, self.seconds, self.cluster)
 
     def _hands(self, client: Client | None, number: str, record: Record) -> ActionIO:
-        """Return the hands for one step."""
+        """Return the ``ActionIO`` for one step."""
 
         async def diagnose() -> Report:
             return (await self.look()).report
@@ -468,9 +471,9 @@ class Executor(Struct, frozen=True):
         )
 
     async def _judge(self, made: Sequence[_Made], before: Diagnosis) -> tuple[list[Outcome], Diagnosis]:
-        """Look until the findings are gone or time is over: fixed, not fixed, or made worse.
+        """Diagnose until the findings are gone or the time is over, and return each step's outcome.
 
-        Return the last look too.
+        The last diagnosis is returned too.
         """
         known = {each.id for each in before.report.findings}
         awaited = [each for each in made if each.audit is None or not each.audit.is_rolled_back]
@@ -480,7 +483,7 @@ class Executor(Struct, frozen=True):
             began = time.process_time()
             after = await self.look()
             there = {each.id for each in after.report.findings}
-            # what a fault of before explains shows late, and is not the step's doing
+            # a finding that an earlier fault explains can appear late; the step did not cause it
             fresh = [
                 each
                 for each in after.report.findings
@@ -497,9 +500,9 @@ class Executor(Struct, frozen=True):
         ], after
 
     async def undo(self, steps: Sequence[tuple[Entry, Entry]], cluster: Cluster) -> list[Undone]:
-        """Put back what steps of one action and one account replaced; each is its last entry and the one before it.
+        """Undo steps of one action and one account. Each is a pair of its last journal entry and its ``began`` entry.
 
-        Raises ``RepairRefused`` where none can be put back.
+        Raises ``RepairRefused`` if none can be undone.
         """
         first = step_of(steps[0][0])
         action = self.actions.get(first.action)
@@ -529,7 +532,7 @@ class Executor(Struct, frozen=True):
             return Undone(entry.step, words)
 
         async with AsyncExitStack() as stack:
-            # what is put back by files alone needs no server
+            # an undo that only restores files needs no server
             opened = [step_of(entry) for entry, _ in steps]
             client, guard = await self._open(stack, opened, cluster) if cluster.nodes else (None, None)
             results = await asyncio.gather(*(one(*each) for each in steps))
@@ -571,18 +574,18 @@ class Executor(Struct, frozen=True):
         try:
             self.journal.append(*entries)
         except JournalError as error:
-            # what was replaced is in it already: the step can be told by that
+            # not fatal: the journal already has the replaced state, which is enough to trace the step
             self.tell(str(error))
 
 
 def step_of(entry: Entry) -> Step:
-    """Make the step of a line of the journal, as far as undoing needs it."""
+    """Rebuild a step from a journal entry, with the fields that an undo needs."""
     access = Access(entry.access["account"], tuple(entry.access["publish"])) if entry.access else None
     return Step(entry.action, tuple(entry.parameters.items()), entry.title, entry.where, (), Risk.SAFE, access)
 
 
 def endpoints_of(cluster: Cluster, reach: RepairAccess) -> list[Endpoint]:
-    """Return the client addresses of the servers that are up, and how they are verified."""
+    """Return the client addresses of the servers that are up, with their TLS settings."""
     endpoints = []
     for node in cluster.nodes:
         if node.is_up and node.client_url is not None:
@@ -597,7 +600,7 @@ def endpoints_of(cluster: Cluster, reach: RepairAccess) -> list[Endpoint]:
 
 @asynccontextmanager
 async def locked_for(reach: RepairAccess, journal: Journal, steps: Iterable[PlannedStep]) -> AsyncIterator[None]:
-    """Hold the locks of the journal and, where steps may change files, of all node directories."""
+    """Hold the lock of the journal and, if steps may change files, those of all node directories."""
     on_files = [planned.step for planned in steps if planned.step.access is None]
     nodes = {dict(step.parameters).get("node") for step in on_files}
     async with locked_remotely(reach.remote.values() if on_files else ()), AsyncExitStack() as stack:

@@ -1,7 +1,7 @@
-"""Replacing a file in one step: afterwards there is the old one or the new one, whole, whatever happens.
+"""Atomic replacement of a file: after any failure, either the old file or the new one is there, complete.
 
-The new content is written beside the file, with owner, mode, attributes and times of the old one, and
-synchronised; the old one gets a second name; the new one is renamed over it.
+The new content is written next to the file, with the old one's owner, mode and attributes, and synced. The old file
+gets a second name as a backup. Then the new one is renamed over it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def digest(content: bytes | None) -> str | None:
 
 
 def read(path: Path) -> bytes | None:
-    """Read a file, ``None`` where there is none. Raises ``RepairRefused`` where it cannot be read."""
+    """Read a file; ``None`` if it does not exist. Raises ``RepairRefused`` if it cannot be read."""
     found = read_file(path, LIMIT)
     if not isinstance(found, Missing):
         return found.value
@@ -39,9 +39,9 @@ def read(path: Path) -> bytes | None:
 def replace(path: Path, expected: bytes | None, content: bytes | None, kept: Path | None) -> None:
     """Replace a file that still has the ``expected`` content; ``None`` stands for no file.
 
-    ``kept`` is the second name of the old file, in the same directory. Raises ``RepairRefused`` where the
-    file is another one by now, ``RepairFailed`` where the file system says no: then it is as it was, and
-    neither ``kept`` nor anything else is left beside it. So it is after an interrupt.
+    ``kept`` is the backup name of the old file, in the same directory. Raises ``RepairRefused`` if the content has
+    changed, and ``RepairFailed`` on a file system error. After an error or an interrupt, the file is unchanged, and
+    neither ``kept`` nor a temporary file remains.
     """
     real = Path(os.path.realpath(path))
     _must_be(real, expected, f"{path} changed since it was read")
@@ -50,7 +50,7 @@ def replace(path: Path, expected: bytes | None, content: bytes | None, kept: Pat
     try:
         if content is not None:
             _write_beside(temporary, real, content)
-        # somebody may have saved the file while the new one was written
+        # another process may have saved the file while the new one was written
         _must_be(real, expected, f"{path} changed while its new content was written")
         if kept is not None and expected is not None:
             is_keeping = True
@@ -60,7 +60,7 @@ def replace(path: Path, expected: bytes | None, content: bytes | None, kept: Pat
         else:
             temporary.replace(real)
     except BaseException as error:
-        # an interrupt can come right after the last step: only what is on the disk tells whether it was taken
+        # an interrupt can come right after the rename, so only the disk shows whether it happened
         is_replaced = not os.path.lexists(real if content is None else temporary)
         if kept is not None and is_keeping and not is_replaced:
             _remove(kept)
@@ -71,7 +71,7 @@ def replace(path: Path, expected: bytes | None, content: bytes | None, kept: Pat
         raise
     finally:
         _remove(temporary)
-    # the new file is there: that a file system does not synchronise names is no reason to call it the old one
+    # the new file is in place, so a failed sync of the directory is not a failed replacement
     with contextlib.suppress(OSError):
         synchronise(real.parent)
 
@@ -82,9 +82,9 @@ def _must_be(real: Path, expected: bytes | None, otherwise: str) -> None:
 
 
 def discard(path: Path, kept: Path, expected: str) -> bool:
-    """Remove what an interrupted replacement of ``path`` left beside it; tell whether there was anything.
+    """Remove the files that an interrupted replacement of ``path`` left. Return true if there were any.
 
-    ``kept`` is removed only where its SHA-256 is the ``expected`` one. Raises ``RepairFailed``.
+    ``kept`` is removed only if its SHA-256 is ``expected``. Raises ``RepairFailed``.
     """
     temporary = _temporary(Path(os.path.realpath(path)))
     left = [each for each in (temporary, kept) if os.path.lexists(each)]
@@ -108,7 +108,7 @@ def _remove(path: Path) -> None:
 
 
 def _write_beside(temporary: Path, real: Path, content: bytes, *, is_copy: bool = False) -> None:
-    # left behind by a doctor that was killed: nobody else uses it, as the lock is held
+    # a killed doctor may have left this file; no other process uses it while the lock is held
     temporary.unlink(missing_ok=True)
     handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     try:
@@ -123,7 +123,7 @@ def _write_beside(temporary: Path, real: Path, content: bytes, *, is_copy: bool 
 
 
 def _take_after(handle: int, real: Path) -> None:
-    """Give the new file what the old one has beside its content and its times; a new one what its directory has."""
+    """Copy owner, mode and attributes from the old file; without an old file, the owner of the directory."""
     try:
         old = real.stat()
     except FileNotFoundError:
@@ -137,7 +137,7 @@ def _take_after(handle: int, real: Path) -> None:
 
 
 def _keep(real: Path, kept: Path) -> None:
-    """Give the old file a second name: the very same file, so it costs no space and keeps its times."""
+    """Back up the old file by a hard link, which needs no space and keeps its times; by a copy if links fail."""
     kept.unlink(missing_ok=True)
     try:
         os.link(real, kept)
@@ -150,14 +150,14 @@ def _keep(real: Path, kept: Path) -> None:
 
 
 def write_all(handle: int, content: bytes) -> None:
-    """Write all of it, however little the system takes at once."""
+    """Write all of ``content``, continuing after short writes."""
     left = memoryview(content)
     while left:
         left = left[os.write(handle, left) :]
 
 
 def synchronise(folder: Path) -> None:
-    """Put the names in a folder on the disk: those of files are there only then."""
+    """Sync a directory, so that new and renamed files in it survive a crash."""
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(handle)

@@ -19,9 +19,9 @@ from symphony_doctor.sources.remote.host import parse, split_location
 
 
 class PastStep(Struct, frozen=True):
-    """A step of the past: its last line, what it replaced, and its state in words.
+    """A step in the journal: its last entry, the entry with the replaced state, and its state for display.
 
-    ``is_unchanged``: it failed, and the file that it was going to replace is the old one.
+    With ``is_unchanged``, the step failed and its file still has the old content.
     """
 
     last: Entry
@@ -33,13 +33,13 @@ class PastStep(Struct, frozen=True):
 
     @property
     def can_be_undone(self) -> bool:
-        """Tell whether it changed something that is not put back yet."""
+        """Tell whether the step made a change that has not been undone."""
         is_made = self.last.phase in {journals.DONE, journals.FAILED, journals.BEGAN}
         return self.before is not None and is_made and not self.is_unchanged
 
 
 def history(entries: tuple[Entry, ...]) -> tuple[PastStep, ...]:
-    """Return every step that was planned, oldest first; undoing is part of the step that it undoes."""
+    """Return every planned step, oldest first. An undo is not listed separately from the step that it undoes."""
     began = {entry.step: (at, entry) for at, entry in enumerate(entries) if entry.phase == journals.BEGAN}
     return tuple(
         PastStep(last, before, _state(last, before), last.phase == journals.FAILED and _is_unchanged(before), at)
@@ -50,7 +50,7 @@ def history(entries: tuple[Entry, ...]) -> tuple[PastStep, ...]:
 
 
 def is_undo(step: str) -> bool:
-    """Tell the name of an undoing from that of a step."""
+    """Tell whether a step id is that of an undo."""
     return step.startswith("undo-")
 
 
@@ -61,10 +61,10 @@ def plan_of(step: str) -> str:
 
 
 def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, final: frozenset[str]) -> list[PastStep]:
-    """Choose the step or the plan that was named, else the last plan that can be undone; raise ``UsageError``.
+    """Return the named step or plan's steps, else those of the last plan that can be undone. Raises ``UsageError``.
 
-    The steps are in the order of undoing. ``final`` are the actions that have nothing to put back: of a plan, their
-    steps are returned too.
+    The steps are in the order in which to undo them. ``final`` are the actions without an undo. For a plan, their steps
+    are returned too.
     """
     every = list(past)
     if found := next((each for each in every if each.last.step == wanted), None):
@@ -90,7 +90,7 @@ def folders_of(before: Entry) -> tuple[Path, ...]:
 
 
 def remote_folders_of(before: Entry) -> tuple[NodeDirectory, ...]:
-    """Return the directories on other hosts of the files that a step replaced, as the step reached them."""
+    """Return the remote directories of the files that a step replaced, with the same SSH or container access."""
     by_sudo = before.before.get("sudo") or ()
     found: dict[str, NodeDirectory] = {}
     for location in _replaced(before):

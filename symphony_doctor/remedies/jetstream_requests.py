@@ -1,4 +1,4 @@
-"""What servers report of themselves and of their streams to a join, and its requests to the JetStream API."""
+"""Requests for a join: the state of servers and streams, and calls to the JetStream API."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ _POLL: Final = 0.25
 _ANSWER: Final = 5.0
 
 _TRANSIENT: Final = frozenset({10004, 10005, 10008, 10009, 10023, 10035, 10039, 10049, 10076, 10118})
-"""Errors of the JetStream API while servers still find each other (jetstream errors.json)."""
+"""Temporary errors of the JetStream API while the cluster forms (jetstream errors.json)."""
 
 _MEMORY: Final = "memory"
 
 
 class RequestFailed(DoctorError):  # noqa: N818 - named by what it is
-    """A server did not do what was asked; the message names the stream or the server, and its answer."""
+    """A server refused a request or did not respond. The message names the stream or the server, and the response."""
 
     exit_code = 1
 
@@ -41,7 +41,7 @@ class RequestFailed(DoctorError):  # noqa: N818 - named by what it is
 
 
 class ConsumerRecord(Struct, frozen=True):
-    """A consumer with the last message of the stream that it acknowledged in order."""
+    """A consumer and its position. ``acknowledged`` is the stream sequence of its ack floor."""
 
     name: str
     config: dict[str, Any]
@@ -49,7 +49,7 @@ class ConsumerRecord(Struct, frozen=True):
     delivered: int
     leader: str = ""
     is_by_leader: bool = True
-    """the state of the others can be older, or that of another copy"""
+    """the consumer's leader reported it; a follower's state can be older, or from another copy"""
     copies: dict[str, int] = {}
     """the last message acknowledged by the copy of each server"""
     created: str = ""
@@ -58,7 +58,7 @@ class ConsumerRecord(Struct, frozen=True):
 
     @property
     def is_durable(self) -> bool:
-        """Tell whether it stays without a client."""
+        """Tell whether the consumer persists without a client."""
         return is_durable(self.config)
 
     @property
@@ -67,7 +67,7 @@ class ConsumerRecord(Struct, frozen=True):
         return self.is_durable and not self.config.get("mem_storage")
 
     def as_copy(self) -> ConsumerCopy:
-        """Return it for the ledger."""
+        """Convert the consumer to the ledger's type."""
         acknowledged, delivered = map(Position, (self.acknowledged, self.delivered), self.counts)
         return ConsumerCopy(self.name, self.config, self.created, delivered, acknowledged, self.leader, (*self.copies,))
 
@@ -92,10 +92,10 @@ class StreamRecord(Struct, frozen=True):
     refills: bool = False
     """it is a mirror whose origin is known to have all its messages"""
     silent: dict[str, float] = {}
-    """seconds since it heard from each of its origins"""
+    """seconds since the last contact with each of its origins"""
 
     def as_copy(self) -> StreamCopy:
-        """Return it for the ledger."""
+        """Convert the stream to the ledger's type."""
         consumers = tuple(each.as_copy() for each in self.consumers if each.is_durable)
         state = self.messages, self.first, self.last
         return StreamCopy(
@@ -135,7 +135,7 @@ class ServerState(Struct, frozen=True):
 
 
 async def read_state(system: Client, server: str) -> ServerState | None:
-    """Ask one server by its name or id; ``None`` where it does not answer."""
+    """Query the state of one server by its name; ``None`` if it does not respond."""
     varz = await _ask_server(system, server, "VARZ")
     jsz = await _ask_server(system, server, "JSZ")
     if varz is None or jsz is None:
@@ -209,7 +209,7 @@ def _record(server: str, account: str, detail: Mapping[str, Any]) -> StreamRecor
 def _consumers(server: str, details: Iterable[Mapping[str, Any]]) -> Iterator[ConsumerRecord]:
     for each in details:
         config = each.get("config") or {}
-        # mirrors and sources have consumers of their own, which servers make by themselves
+        # skip the internal consumers that servers create for mirrors and sources
         if config and not config.get("direct"):
             leader, acknowledged = (each.get("cluster") or {}).get("leader") or "", each["ack_floor"]["stream_seq"]
             yield ConsumerRecord(
@@ -228,7 +228,7 @@ def _consumers(server: str, details: Iterable[Mapping[str, Any]]) -> Iterator[Co
 async def ask_jetstream(
     client: Client, subject: str, body: Mapping[str, Any], *, seconds: float = 30.0
 ) -> dict[str, Any]:
-    """Ask the JetStream API, again while servers still find each other. Raises ``RequestFailed``."""
+    """Send a JetStream API request, and retry temporary errors for ``seconds``. Raises ``RequestFailed``."""
     until = time.monotonic() + seconds
     payload = json.dumps(body).encode() if body else b""
     while True:
@@ -256,7 +256,7 @@ async def ask_jetstream(
 async def _ask_server(
     system: Client, server: str, endpoint: str, options: Mapping[str, Any] | None = None, *, seconds: float = 2.0
 ) -> dict[str, Any] | None:
-    """Ask the server with a name for one of its monitoring answers."""
+    """Query a monitoring endpoint of one server by its name; ``None`` if it does not respond."""
     body = json.dumps({"server_name": server, "exact_match": True, **(options or {})}).encode()
     inbox = system.new_inbox()
     with suppress(TimeoutError, nats.errors.Error, OSError, ValueError):
@@ -276,7 +276,7 @@ async def _ask_server(
 
 
 def _joined(one: StreamRecord, other: StreamRecord) -> StreamRecord:
-    """Join what two servers report of a stream: each lists the consumers that it has itself."""
+    """Merge two servers' reports of a stream. Each server lists only the consumers that it hosts."""
     newest = max(one, other, key=lambda each: (each.leader in each.copies, each.last, each.messages))
     consumers: dict[str, ConsumerRecord] = {}
     for each in (*one.consumers, *other.consumers):

@@ -1,8 +1,7 @@
-"""The journal: what was going to be done, what it replaced, and what became of it; one JSON object a line.
+"""The journal of repairs: each planned step, the state that it replaced and its result, as JSON lines.
 
-It is only ever added to, and each line is on the disk before the next thing happens. No secret gets in:
-every line is searched for all secrets that this run has read. One is masked, but not in what an undoing needs:
-then the step is not made.
+It is append-only, and each line is synced before the repair continues. Every line is searched for the secrets that this
+run has read, and they are masked. If data needed for an undo contains a secret, the step is refused.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from symphony_doctor.sources.files.reading import read_file
 
 NAME = "journal.jsonl"
 VERSION = 1
-"""Of each line, because several releases can add to one journal. Lines that do not name it are of version 1."""
+"""The format version of each line, because several releases can append to one journal. The default is 1."""
 KEPT = "kept"
 PLANNED, BEGAN, DONE, FAILED, REFUSED, UNDONE = "planned", "began", "done", "failed", "refused", "undone"
 ADDED, REMOVED = "added", "removed"
@@ -36,7 +35,10 @@ _MOST = 256 * 1024 * 1024
 
 
 class Entry(Struct, frozen=True):
-    """One line. ``at`` is RFC 3339; ``before`` is what a step replaces, ``verdict`` what it came to."""
+    """One line of the journal.
+
+    ``at`` is RFC 3339, ``before`` the state that the step replaces, ``words`` its result.
+    """
 
     at: str
     step: str
@@ -67,12 +69,12 @@ def default_directory(environment: Mapping[str, str]) -> Path:
 
 
 def now() -> str:
-    """Return the time as the journal writes it."""
+    """Return the current time in the journal's format, RFC 3339 in UTC."""
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
 
 
 class Journal:
-    """The journal in one directory. ``leaks`` finds secrets in a text, ``mask`` takes them out of a line."""
+    """The journal in one directory. ``leaks`` finds secrets in a text, and ``mask`` removes them from a line."""
 
     def __init__(
         self, directory: Path, leaks: Callable[[str], tuple[object, ...]], mask: Callable[[str], str] | None = None
@@ -83,11 +85,11 @@ class Journal:
 
     @property
     def path(self) -> Path:
-        """Return where it is."""
+        """Return the path of the journal file."""
         return self.directory / NAME
 
     def prepare(self) -> None:
-        """Make its directory, which only the owner reads; raise ``UsageError`` where that cannot be."""
+        """Create the journal's directory, readable only by its owner. Raises ``UsageError`` on failure."""
         try:
             self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
@@ -126,7 +128,7 @@ class Journal:
             synchronise(self.directory)
 
     def entries(self) -> tuple[Entry, ...]:
-        """Read all lines that are whole, oldest first; raise ``InputError`` where it cannot be read."""
+        """Read all complete entries, oldest first. Raises ``InputError`` if the journal cannot be read."""
         found = read_file(self.path, _MOST)
         if isinstance(found, Missing):
             if found.is_absence:
@@ -135,7 +137,7 @@ class Journal:
         entries = []
         for line in found.value.splitlines():
             try:
-                # without that line, an undo could restore a state that it has replaced
+                # a newer line cannot be skipped: an undo could then restore a state that this line has replaced
                 if msgspec.json.decode(line, type=_Versioned).version > VERSION:
                     raise InputError(f"{self.path} is from a newer symphony-doctor. Use that version for this journal")
                 entries.append(msgspec.json.decode(line, type=Entry))
@@ -144,7 +146,7 @@ class Journal:
         return tuple(entries)
 
     def keep(self, content: bytes) -> Path:
-        """Keep a copy of a file that is no secret, by its digest, and return its path."""
+        """Store a backup of a file under its digest, and return the path. Raises ``LeakError`` if it has a secret."""
         if self._leaks(content.decode("utf-8", "replace")):
             raise LeakError("cannot keep a copy of the file: it contains a secret")
         folder = self.directory / KEPT

@@ -7,9 +7,10 @@
     differences = await ledger.verify(before, {"ORDERS": 3})
 
 ``client`` is a user of the account that may publish to ``subjects``, and ``system`` one of the system account. Without
-``Servers`` only leaders are compared, which the output must say. ``verify`` waits for leaders and for replicas that
-catch up, repairs what it safely can, and returns what is left. Each ``Difference`` has a sentence in ``text``; with any
-of them a command must not end with status 0. Where the plan names other changes than replicas, edit the record.
+``Servers`` only leaders are compared, and the caller must report that. ``verify`` waits for leaders and for replicas
+that catch up, makes the safe repairs, and returns the remaining differences. Each ``Difference`` has a sentence in
+``text``. If any remains, a command must not exit with status 0. If the plan changes more than the replicas, edit the
+record to match.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ SETTLE: Final = 20.0
 
 _PAUSE: Final = 0.5
 _USAGE: Final = 2.0
-"""Seconds in which servers tell each other what an account uses (jetstream.go, usageTick)."""
+"""Seconds in which servers exchange the usage of an account (jetstream.go, usageTick)."""
 
 _NO_STREAM: Final = 10059
 
@@ -68,7 +69,7 @@ class Servers(Struct, frozen=True):
     count: int
 
     async def ask(self, subject: str, options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-        """Return the data of each server that has some, by its name."""
+        """Send a request to all servers, and return the ``data`` of each response by server name."""
         found = {}
         for raw in await self.system.ask_all(subject, json.dumps(options).encode(), self.count):
             with suppress(ValueError, KeyError, TypeError):
@@ -82,7 +83,7 @@ async def take_record(
 ) -> Record:
     """Record some streams of the account with this public key. Raises ``RepairFailed``.
 
-    With ``servers``, those that are full already are noted.
+    With ``servers``, the record also lists the servers that are already full.
     """
     turns = asyncio.Semaphore(scaling.AT_ONCE)
 
@@ -110,7 +111,7 @@ async def record_stream(account: Requester, info: dict[str, Any], server: str = 
 async def read_full(account: Requester, servers: Servers | None, *, has_changed: bool = False) -> tuple[str, ...]:
     """Return the storage limits that the account or a server has reached. Raises ``RepairFailed``.
 
-    Where the usage ``has_changed`` just now, an account with a limit is asked again once all servers know of that.
+    With ``has_changed``, an account with limits is queried again after the new usage has reached all servers.
     """
     info: dict[str, Any] = {}
 
@@ -128,9 +129,10 @@ async def read_full(account: Requester, servers: Servers | None, *, has_changed:
 
 
 class Ledger(Struct, frozen=True):
-    """Compares the streams of one account with a record.
+    """Comparison of the streams of one account with a record.
 
-    ``allows_deletion``: the change cannot delete a stream or a consumer, so a client did. ``tell`` gets each repair.
+    With ``allows_deletion``, a deleted stream or consumer is attributed to a client, because the change cannot delete
+    any. ``tell`` receives a message for each repair.
     """
 
     account: Requester
@@ -140,7 +142,7 @@ class Ledger(Struct, frozen=True):
     seconds: float = SETTLE
 
     async def verify(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
-        """Compare, repair what can be repaired without a loss, and return the differences that are left."""
+        """Compare, make the repairs that lose no data, and return the remaining differences."""
         found = await self.compare(record, replicas)
         streams = [each for each in record.streams if any(other.stream == each.name for other in found)]
         turns = asyncio.Semaphore(scaling.AT_ONCE)
@@ -158,7 +160,7 @@ class Ledger(Struct, frozen=True):
         return await self.compare(record, replicas) if any(await asyncio.gather(*map(mend, streams))) else found
 
     async def compare(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
-        """Return the differences that do not go away by themselves. Changes nothing."""
+        """Return the differences that persist after the replicas had time to catch up. Changes nothing."""
         until, left = time.monotonic() + self.seconds, record
         lags: dict[tuple[str, str], int] = {}
         while True:
@@ -236,7 +238,7 @@ class Ledger(Struct, frozen=True):
     async def hand_over(
         self, record: Record, before: StreamCopy, replicas: Mapping[str, int], found: Sequence[Difference]
     ) -> str:
-        """Let the server whose copy may replace all others lead, and return it; empty where there is none."""
+        """Make the server whose copy may replace all others the leader. Return its name, or "" if none qualifies."""
         holder = original_holder(before, found) if self.servers is not None else ""
         if not holder:
             return ""

@@ -1,4 +1,4 @@
-"""One doctor at a time: a lock that the kernel gives up with the process that holds it, and that says who."""
+"""Directory locks that allow one repair at a time. They name their holder and end with its process."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ VALID = 60.0
 
 @contextlib.contextmanager
 def locked(folders: Iterable[Path]) -> Iterator[None]:
-    """Hold the lock of each folder: of the journal's, and of every node's whose files may be changed.
+    """Hold the lock of each folder: the journal's, and those of the nodes whose files may change.
 
-    Raises ``LockedError`` with who holds it. ``remote_lock`` holds the lock of a folder on another host.
+    Raises ``LockedError``, which names the holder. For folders on other hosts, see ``remote_lock``.
     """
     with contextlib.ExitStack() as stack:
-        # in one order, so that two doctors never wait for each other's
+        # a fixed order, so that two doctors never block each other
         for folder in sorted({Path(os.path.realpath(folder)) for folder in folders}):
             stack.enter_context(_held(folder / NAME))
         yield
@@ -43,7 +43,7 @@ def locked(folders: Iterable[Path]) -> Iterator[None]:
 def _held(path: Path) -> Iterator[None]:
     handle = _acquire(path)
     try:
-        # on a full disk it cannot say who holds it, and is held all the same
+        # on a full disk the holder cannot be written, but the lock still works
         with contextlib.suppress(OSError):
             os.ftruncate(handle, 0)
             os.pwrite(handle, json.dumps(holder()).encode(), 0)
@@ -62,7 +62,7 @@ def _held(path: Path) -> Iterator[None]:
 
 
 def _renew(handle: int, has_ended: threading.Event) -> None:
-    """Give the lock a new time again and again: doctors on other hosts only see its file."""
+    """Update the lock file's time periodically, because doctors on other hosts see only the file."""
     while not has_ended.wait(RENEWAL):
         with contextlib.suppress(OSError):
             os.utime(handle)
@@ -88,18 +88,18 @@ def _acquire(path: Path) -> int:
                 os.close(handle)
                 raise LockedError(locked_message(content, path))
             return handle
-        # the one before removed it between our opening and our locking
+        # the previous holder removed the file between our open and our flock
         os.close(handle)
     raise LockedError(f"cannot lock {path}: other processes use it. Nothing was changed")
 
 
 def locked_message(content: bytes, place: object) -> str:
-    """Say which doctor holds the lock of a directory."""
+    """Return the error message that names the holder of a lock."""
     return f"another symphony-doctor is running: {_describe(content)} ({place}). Nothing was changed"
 
 
 def _is_held_remotely(handle: int) -> bool:
-    """Tell whether a doctor on another host holds the lock, which no lock of the kernel shows."""
+    """Tell whether a doctor on another host holds the lock. It uses only the file, not ``flock``."""
     is_renewed = time.time() - os.fstat(handle).st_mtime < VALID
     return is_renewed and b'"id"' in os.pread(handle, _MOST, 0)
 

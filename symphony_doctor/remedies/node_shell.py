@@ -1,6 +1,6 @@
 """Files and services of a node, on this machine or behind SSH: the same POSIX commands in both places.
 
-Every change leaves the former state beside it, and an interrupted one leaves the old file or the new one, whole.
+Every change keeps a backup next to the file. After an interruption, either the old file or the new one is complete.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _IN_DIRECTORY: Final = 'cd -- "$1" && shift && exec "$@"'
 
 
 _MANAGERS: Final = frozenset({"systemctl", "docker"})
-"""Programs that restart a service by one command, which ends also if the doctor does."""
+"""Programs that restart a service with one command, which completes even if the doctor exits."""
 
 
 _IN_DOCKER: Final = (
@@ -60,7 +60,7 @@ _IN_POD: Final = (
     'n=$1; p=$2; c=$3; f=$(kubectl -n "$n" get "pod/$4" --ignore-not-found -o name) || exit; shift 4; '
     '[ -z "$f" ] || exec kubectl -n "$n" exec -i "$f" -- "$@"; exec kubectl -n "$n" exec -i "$p" -c "$c" -- "$@"'
 )
-"""The same for a pod."""
+"""Runs a program with the volumes of a pod: in its helper pod if that exists, else in the pod itself."""
 
 _NO_VOLUMES: Final = DockerVolumes()
 
@@ -72,16 +72,20 @@ class NodeFailed(DoctorError):  # noqa: N818 - named by what it is
 
 
 class NodeShell(Struct, frozen=True):
-    """Runs commands where a node is. ``service`` starts and stops it: ``{action}``, ``{node}`` and ``{directory}``."""
+    """A shell on the host of a node.
+
+    ``service`` is the command that starts and stops the node, with the placeholders ``{action}``, ``{node}`` and
+    ``{directory}``.
+    """
 
     name: str
     place: NodeDirectory
     environment: Mapping[str, str]
     service: str
     volumes: DockerVolumes = _NO_VOLUMES
-    """of a container of Docker"""
+    """set for a Docker container"""
     pod: Pod | None = None
-    """of a node in Kubernetes"""
+    """set for a node in Kubernetes"""
 
     @property
     def directory(self) -> str:
@@ -91,7 +95,7 @@ class NodeShell(Struct, frozen=True):
 
     @property
     def working_directory(self) -> str:
-        """Return where programs run and the lock is kept: on a data volume if the node's directory is a ConfigMap."""
+        """Return the directory for programs and the lock: the node's, or a data volume if that is a ConfigMap."""
         if self.pod is None:
             return self.directory
         volumes = [each for each in self.pod.mounts if each.kind in DATA_VOLUMES]
@@ -99,15 +103,15 @@ class NodeShell(Struct, frozen=True):
 
     @property
     def host(self) -> str:
-        """Return what two nodes of one machine have in common."""
+        """Return the node's host, as a key for grouping nodes; empty for this machine."""
         return "" if self.place.host is None else self.place.host.destination
 
     def path(self, relative: str) -> str:
-        """Return a path that counts from the node's directory."""
+        """Resolve a path relative to the node's directory."""
         return os.path.normpath(os.path.join(self.directory, relative))  # noqa: PTH118 - of another host
 
     def data_path(self, relative: str) -> str:
-        """Return a path that nats.config names: it counts from the working directory of the server."""
+        """Resolve a path from nats.config, which is relative to the server's working directory."""
         return self.path(os.path.join(self.place.working_directory or "", relative))  # noqa: PTH118 - of another host
 
     def service_command(self, action: str) -> str:
@@ -134,7 +138,7 @@ class NodeShell(Struct, frozen=True):
         words = self.service.removeprefix("sudo ").split()
         if words[0] == "kubectl":
             return self._pod_commands(action)
-        # a command that a person gave need not know more than stop and start
+        # a custom service command may support only stop and start
         is_known = action != "restart" or words[0] in _MANAGERS
         return tuple(map(self.service_command, (action,) if is_known else ("stop", "start")))
 
@@ -144,13 +148,13 @@ class NodeShell(Struct, frozen=True):
             return ()
         if action != "stop":
             return paste_lines(start_pod(pod) if action == "start" else restart_pod(pod), in_order=True)
-        # the second pod comes first: if Kubernetes refuses it, the node keeps running
+        # start the helper pod first: if Kubernetes refuses it, the node keeps running
         steps = paste_lines((remove_files_pod(pod), *run_files_pod(pod), *stop_container(pod)), in_order=True)
         return (f"{' && '.join(steps)} || {{ {steps[0]}; false; }}",)
 
     @contextlib.asynccontextmanager
     async def mounted(self) -> AsyncIterator[None]:
-        """Keep the volumes of a pod that fails to start in a second pod until the block ends. Raises ``NodeFailed``."""
+        """If the pod fails to start, mount its volumes in a helper pod during the block. Raises ``NodeFailed``."""
         pod = self.pod
         if pod is None or not fails_to_start(pod):
             yield
@@ -176,7 +180,7 @@ class NodeShell(Struct, frozen=True):
             await self._manager.run(command, what=f"{action} the service", seconds=_CONTROL_SECONDS)
 
     async def read(self, path: str) -> bytes | None:
-        """Return a file, ``None`` where there is none."""
+        """Return the content of a file; ``None`` if it does not exist."""
         status, output, errors = await self._run(f'[ -e "$1" ] || exit {_ABSENT}; cat -- "$1"', path)
         if status == _ABSENT:
             return None
@@ -185,13 +189,13 @@ class NodeShell(Struct, frozen=True):
         return output
 
     async def write(self, path: str, content: bytes, kept: str) -> None:
-        """Replace a file in one step. The old one stays as ``kept``, unless that is empty or exists already."""
+        """Replace a file atomically. The old one is copied to ``kept``, unless that is empty or already exists."""
         script = (
             'set -e; f=$(readlink -f -- "$1" || printf %s "$1"); t="$f.symphony-doctor"; d=$(dirname -- "$f"); '
             'umask 077; mkdir -p -- "$d" "$(dirname -- "${2:-$f}")"; if [ -e "$f" ]; then '
             '[ -z "$2" ] || [ -e "$2" ] || { cp -p -- "$f" "$2.part"; mv -- "$2.part" "$2"; }; '
             'cp -p -- "$f" "$t"; cat > "$t"; else cat > "$t"; '
-            # in /etc, the directory is root's; the server's own is its working directory
+            # a directory in /etc belongs to root, so take the owner of the server's working directory
             '[ -z "$3" ] || [ "$(stat -c %u -- "$d")" != 0 ] || d=$3; '
             'chown "$(stat -c %u:%g -- "$d")" "$t" || :; fi; '
             # the input ends early if the doctor is killed or its connection is lost
@@ -211,9 +215,9 @@ class NodeShell(Struct, frozen=True):
         await self.run('rm -f -- "$1"', path, what=f"remove {path}")
 
     async def put_back(self, path: str, kept: str, *, is_new: bool) -> None:
-        """Let a kept file or directory take its former place; what is there now is kept as ``KEPT.undone``.
+        """Restore the backup ``kept`` to ``path``. The current file or directory is kept as ``KEPT.undone``.
 
-        With ``is_new`` nothing was there before. Once it is put back, nothing is moved again.
+        With ``is_new``, ``path`` did not exist before the change. A repeated call changes nothing.
         """
         script = (
             'set -e; [ -e "$2" ] || { [ "$3" = new ] && [ ! -e "$2.undone" ]; } || exit 0; '
@@ -224,7 +228,7 @@ class NodeShell(Struct, frozen=True):
         await self.run(script, path, kept, "new" if is_new else "", what=f"restore {path}")
 
     async def move_aside(self, path: str, kept: str) -> bool:
-        """Rename a directory, unless it was renamed before; tell whether there is something in it."""
+        """Rename a directory to ``kept``, unless that exists. Return true if ``kept`` has any entries."""
         script = (
             'set -e; if [ ! -e "$2" ] && [ -d "$1" ]; then umask 077; '
             'mkdir -p -- "$(dirname -- "$2")"; mv -- "$1" "$2"; fi; '
@@ -233,17 +237,17 @@ class NodeShell(Struct, frozen=True):
         return bool(await self.run(script, path, kept, what=f"rename {path}"))
 
     async def copy(self, path: str, kept: str) -> None:
-        """Copy a directory with all that it holds, unless the copy exists; an incomplete one never has its name."""
+        """Copy a directory recursively to ``kept``, unless that exists. Only a complete copy gets this name."""
         script = (
             'set -e; [ ! -e "$2" ] || exit 0; umask 077; mkdir -p -- "$(dirname -- "$2")"; rm -rf -- "$2.part"; '
             'cp -a --reflink=auto -- "$1" "$2.part" 2>/dev/null || { rm -rf -- "$2.part"; cp -pR -- "$1" "$2.part"; }; '
-            # who was killed may have put back the former directory meanwhile
+            # check again: after a killed run, the former directory may have been restored meanwhile
             'sync -f -- "$2.part" 2>/dev/null || :; [ -e "$2" ] || mv -- "$2.part" "$2"'
         )
         await self.run(script, path, kept, what=f"copy {path}", seconds=_COPY_SECONDS)
 
     async def names(self, path: str) -> tuple[str, ...]:
-        """Return the names in a directory; none where it does not exist."""
+        """Return the names in a directory; empty if it does not exist."""
         output = await self.run('[ -d "$1" ] || exit 0; ls -A -- "$1"', path, what=f"list {path}")
         return tuple(output.decode("utf-8", "surrogateescape").splitlines())
 
@@ -252,7 +256,7 @@ class NodeShell(Struct, frozen=True):
         return bool(await self.run('[ ! -e "$1" ] || echo yes', path, what=f"check {path}"))
 
     async def space(self, path: str) -> tuple[int, int]:
-        """Return the bytes that a directory takes, and those that its file system has free."""
+        """Return the size of a directory and the free space of its file system, in bytes."""
         script = (
             'set -e; d=$1; while [ ! -e "$d" ]; do d=$(dirname -- "$d"); done; u=0; '
             '[ ! -e "$1" ] || u=$(du -sk -- "$1" | cut -f1); df -Pk -- "$d" | awk -v u="$u" \'END {print u, $4}\''
@@ -261,7 +265,7 @@ class NodeShell(Struct, frozen=True):
         return int(used) * 1024, int(free) * 1024
 
     async def execute(self, arguments: Sequence[str]) -> None:
-        """Run a program in the node's directory, from which relative paths count."""
+        """Run a program in the node's working directory."""
         await self.run(
             _IN_DIRECTORY, self.working_directory, *arguments, what=f"run {arguments[0]}", seconds=_COPY_SECONDS
         )
@@ -269,7 +273,7 @@ class NodeShell(Struct, frozen=True):
     async def send(
         self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = _COPY_SECONDS
     ) -> None:
-        """Run a program here and another one on the host of ``other``, which reads what the first one writes."""
+        """Run ``arguments`` on this node, and pipe the output to the command ``reading`` on the node ``other``."""
         environment = child_environment(self.environment)
         started: list[asyncio.subprocess.Process] = []
 
@@ -369,9 +373,9 @@ class NodeShell(Struct, frozen=True):
         return (program, *SSH_OPTIONS, "-o", "ConnectTimeout=10", *port, "--", host.destination, there)
 
     def _outside(self, path: str) -> str:
-        """Return the path on this machine of what a container cannot replace; else the same path."""
+        """Map a path that the container cannot replace to its path on this machine. Other paths stay the same."""
         for inside, outside in self.volumes.outside.items():
-            # what is kept of a file is beside it
+            # backups are next to the file, so match their names too
             if path.startswith(inside) and path[len(inside) :][:1] in {"", ".", "/"}:
                 return outside + path[len(inside) :]
         return path
@@ -392,7 +396,7 @@ def shell_of(
 
 
 async def _kill(processes: Iterable[asyncio.subprocess.Process]) -> None:
-    """Leave none of some processes behind, nor what they started."""
+    """Kill the processes that still run, with their process groups."""
     for each in processes:
         if each.returncode is None:
             # it may have ended already, before asyncio noticed

@@ -1,7 +1,7 @@
 """The lock of a node's directory on another host or in a container, held by a shell there.
 
-The shell removes the lock as soon as its input ends, which is when the doctor ends, however it does. If the
-host fails or the network is cut, the lock expires, and the next doctor takes it over.
+The shell removes the lock when its input closes, which happens however the doctor exits. If the host or the network
+fails, the lock expires, and the next doctor takes it over.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ _RELEASE: Final = '[ "$(cat -- "$1" 2>/dev/null)" != "$2" ] || rm -f -- "$1"'
 
 @contextlib.asynccontextmanager
 async def locked_remotely(shells: Iterable[NodeShell]) -> AsyncIterator[None]:
-    """Hold the lock of the directory of each node. Raises ``LockedError`` with who holds it, and ``UsageError``."""
+    """Hold the lock of each node's directory. Raises ``LockedError``, which names the holder, or ``UsageError``."""
     async with contextlib.AsyncExitStack() as stack:
-        # in one order, so that two doctors never wait for each other's
+        # a fixed order, so that two doctors never block each other
         for shell in sorted(shells, key=lambda each: each.place.place):
             # a pod that does not run has no shell; the locks of the other nodes keep a second doctor out
             if shell.pod is None or not shell.pod.waiting:
@@ -88,7 +88,7 @@ async def _held(shell: NodeShell) -> AsyncIterator[None]:
 
 
 async def _renew(writer: asyncio.StreamWriter) -> None:
-    # a connection that is lost shows in the next step
+    # the next step reports a lost connection
     with contextlib.suppress(OSError):
         while True:
             await asyncio.sleep(RENEWAL)

@@ -1,4 +1,4 @@
-"""What a person allows a repair to do, and with which credentials and commands."""
+"""The options of a repair: what the user allows, and which credentials and commands to use."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from msgspec import Struct, field
 from symphony_doctor.sources.nats.credentials import Credentials
 
 DEFAULT_SERVICE: Final = "systemctl {action} symphony"
-"""The command that starts and stops a node where none is given or known."""
+"""The default command that starts and stops a node."""
 
 
 class RepairOptions(Struct, frozen=True):
@@ -25,6 +25,6 @@ class RepairOptions(Struct, frozen=True):
     lost: tuple[str, ...] = ()
     restart: bool = False
     services: Mapping[str, str] = field(default_factory=dict)
-    """commands that start and stop nodes, by node; one without a name is for all others"""
+    """commands that start and stop nodes, by node name; the empty name is the default"""
     saved: Path | None = None
     temporary_keys: bool = False

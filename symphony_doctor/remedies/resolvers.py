@@ -1,4 +1,4 @@
-"""The resolvers of the running servers: their copies of an account JWT, whom they trust, and pushing a JWT to them."""
+"""The resolvers of the running servers: read their copies of an account JWT and their trusted keys, and push a JWT."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _UPDATE: Final = "$SYS.REQ.CLAIMS.UPDATE"
 _VARZ: Final = "$SYS.REQ.SERVER.PING.VARZ"
 _LOOKUP: Final = "$SYS.REQ.ACCOUNT.{}.CLAIMS.LOOKUP"
 SUBJECTS: Final = (_VARZ, _LOOKUP.format("*"), _UPDATE)
-"""What a user of the system account must be allowed to publish."""
+"""The subjects that a user of the system account must be allowed to publish to."""
 
 _SECONDS: Final = 3.0
 
@@ -56,7 +56,7 @@ class _Updated(Struct):
 
 
 class Copies(Struct, frozen=True):
-    """What the running servers have of an account.
+    """The copies of an account's JWT on the running servers.
 
     ``trusted`` are the keys that every server accepts as the signer of an account. ``held`` has the response of each
     resolver, empty without a JWT. ``servers`` is the number of servers that a push would reach.
@@ -74,7 +74,7 @@ class Copies(Struct, frozen=True):
         return list(trusted_jwts((*self.held, *files), self.account, self.trusted))
 
     def require_all(self, servers: int) -> None:
-        """Raise ``JwtChangeError`` unless every server has responded: a push would overwrite what another one has."""
+        """Raise ``JwtChangeError`` unless every server responded, because a push could overwrite a newer JWT."""
         expected = max(servers, self.servers)
         if self.responded < expected:
             raise JwtChangeError(f"only {self.responded} of {expected} servers reported their operator and their JWT")
@@ -88,7 +88,7 @@ class Copies(Struct, frozen=True):
 
 
 async def read_copies(system: Client, account: str) -> Copies:
-    """Ask all servers that the connected one has a route to."""
+    """Query the account's JWT and the trusted operators from the connected server and all its route peers."""
 
     def varz(reply: bytes) -> _Varz:
         return msgspec.json.decode(reply, type=Envelope[_Varz]).data or _Varz()
@@ -111,7 +111,7 @@ async def read_copies(system: Client, account: str) -> Copies:
 
 
 async def push(system: Client, jwt: Jwt, servers: int) -> str:
-    """Push a JWT to all resolvers. Return why not all of them have confirmed it, or an empty text."""
+    """Push a JWT to all resolvers. Return an empty string if all confirm it, else the reason."""
     read = msgspec.json.Decoder(_Updated).decode
     answers = await _ask_all(system, _UPDATE, jwt.text.encode(), read, lambda _: servers)
     refusal = next((each.error.description or "refused" for each in answers if each.error), "")
@@ -121,9 +121,9 @@ async def push(system: Client, jwt: Jwt, servers: int) -> str:
 async def _ask_all(
     system: Client, subject: str, payload: bytes, read: Callable[[bytes], T], expected: Callable[[list[T]], int]
 ) -> list[T]:
-    """Send a request to all servers, and return the responses as soon as all are there, or after a time."""
+    """Send a request to all servers, and return the responses when all have arrived or the timeout passes."""
     answers: list[T] = []
-    # who has not responded shows in the number of responses; a JWT that was pushed can end this connection
+    # the caller detects missing responses by their number; a pushed JWT can close this connection
     with suppress(nats.errors.Error, OSError):
         inbox = system.new_inbox()
         subscription = await system.subscribe(inbox)

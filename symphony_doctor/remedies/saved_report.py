@@ -1,4 +1,4 @@
-"""A saved report: which of its findings are still there, and unchanged."""
+"""A saved report, for repairing only those of its findings that still exist unchanged."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class _Finding(msgspec.Struct):
 
 
 class SavedReport(msgspec.Struct):
-    """What is used of a saved report."""
+    """The fields of a saved report that a repair uses."""
 
     schema: str
     generated_at: str
@@ -55,7 +55,7 @@ def read_saved(path: Path) -> SavedReport:
 
 
 def limit_to_saved(report: Report, saved: SavedReport) -> tuple[Report, tuple[DeclinedStep, ...]]:
-    """Keep of a fresh report what the saved one has too; say of the rest of that one why it is not repaired."""
+    """Limit a fresh report to the findings of the saved one. Also return why its other findings are not repaired."""
     fresh = {found.id: found for found in report.findings}
     kept: list[ReportedFinding] = []
     declined: list[DeclinedStep] = []

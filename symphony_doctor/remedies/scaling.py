@@ -358,7 +358,7 @@ async def _settle_consumers(account: Requester, info: Info) -> None:
 
 
 async def _update(account: Requester, config: Info, patience: float) -> Info:
-    """Send a configuration until a server accepts or refuses it, and return its response. Twice does no harm."""
+    """Send a stream update until a server accepts or refuses it, and return the response. It is idempotent."""
     stream, patient_until = config["name"], time.monotonic() + patience
     answer: Info = {}
 
@@ -381,7 +381,7 @@ async def _update(account: Requester, config: Info, patience: float) -> Info:
 async def _settle(
     account: Requester, info: Info, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True
 ) -> Info:
-    """Wait until a stream has so many current replicas, by default for as long as its size can take."""
+    """Wait until a stream has ``replicas`` current replicas. The default timeout grows with the stream's size."""
     if is_fresh and is_settled(info, replicas):
         return info
     stream, state = info["config"]["name"], info["state"]
@@ -404,7 +404,7 @@ async def _settle(
 
 
 async def _follow(account: Requester, stream: str, expected: int) -> None:
-    """Change the leader until the stream hears from its origins, at least from the ``expected`` number."""
+    """Change the leader until the stream has contact with all its origins, or at least ``expected`` of them."""
     heard = 0
 
     def hears_all(since: float) -> Callable[[], Awaitable[bool]]:
@@ -431,10 +431,10 @@ async def _follow(account: Requester, stream: str, expected: int) -> None:
 
 
 async def _release(account: Requester, stream: str, *, follows: bool = False) -> None:
-    """Remove the mark and restore the retention, once the stream ``follows`` its origins if it has to."""
+    """Remove the mark and restore the retention. With ``follows``, first wait for contact with the origins."""
     info = await read_info(account, stream)
     mark = mark_of(info["config"])
-    # later servers give all consumers their peers by themselves, before the retention takes effect
+    # later server versions scale all consumers automatically, before the retention takes effect
     if mark is not None and needs_pins(_version(info)):
         await _scale_consumers(account, info, mark)
     if follows:

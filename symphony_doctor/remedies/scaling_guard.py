@@ -1,4 +1,4 @@
-"""The ledger around the steps of `fix` that scale streams: it refuses, compares and rolls back."""
+"""The guard of `fix` steps that scale streams: it records each stream, compares it afterwards and rolls back."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _AGREE = 5.0
 
 
 class Audit(Struct, frozen=True):
-    """What the ledger found for one stream. ``differences`` are those that are still there."""
+    """The result of the comparison for one stream. ``differences`` are those that remain."""
 
     words: str
     differences: tuple[str, ...] = ()
@@ -30,7 +30,7 @@ class Audit(Struct, frozen=True):
 
 
 class ScalingGuard:
-    """Guards streams of the account with the public key ``account``. ``full`` are the limits reached already."""
+    """A guard of streams in the account with the public key ``account``. ``full`` are the limits already reached."""
 
     def __init__(self, ledger: Ledger, account: str, full: tuple[str, ...]) -> None:
         self.ledger = ledger
@@ -39,9 +39,9 @@ class ScalingGuard:
         self._replicas: dict[str, int] = {}
 
     async def record(self, stream: str, replicas: int) -> None:
-        """Record a stream that is about to get so many replicas.
+        """Record a stream before it is scaled to ``replicas``.
 
-        Raises ``RepairRefused`` where it would lose a copy that may have more than the one that stays.
+        Raises ``RepairRefused`` if that would remove a copy that may have more data than the remaining one.
         """
         account = self.ledger.account
         before = await record_stream(account, await scaling.read_info(account, stream, _AGREE))
@@ -61,7 +61,7 @@ class ScalingGuard:
     ) -> dict[str, Audit]:
         """Compare recorded streams after their steps, and repair differences.
 
-        Of those whose step ``failed``, the ones that it has not changed are left out.
+        Streams whose step ``failed`` without changing them are skipped.
         """
         changed = [self._before[name] for name in streams if name not in failed or await self._has_changed(name)]
         if not changed:
@@ -107,7 +107,10 @@ class ScalingGuard:
         return True
 
     async def _roll_back(self, before: StreamCopy, found: Sequence[Difference]) -> bool:
-        """Remove the new replicas of a stream, where that helps and the copy that stays lacks nothing."""
+        """Remove the new replicas of a stream, if that helps and the remaining copy is complete.
+
+        Return true if done.
+        """
         had, kinds = before.config["num_replicas"], {each.kind for each in found}
         if had >= self._replicas[before.name] or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
             return False

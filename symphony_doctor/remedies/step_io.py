@@ -1,6 +1,6 @@
-"""The hands of a step: the only place of a repair that does input and output.
+"""The implementation of ``ActionIO``: the requests, files and services that an action can use.
 
-A step gets them for itself alone, with one login and the directories of the nodes on this machine.
+Each step gets its own instance, with one login and the directories of the nodes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.host import split_location
 
 ELECTION = 20.0
-"""Seconds after a start in which some checks cannot tell a fault from an election."""
+"""Seconds after a start in which some checks cannot distinguish a fault from an election."""
 
 logging.getLogger("nats").addHandler(logging.NullHandler())
 logging.getLogger("nats").propagate = False
@@ -44,7 +44,7 @@ logging.getLogger("asyncio").addFilter(lambda record: "eof_received" not in reco
 
 
 class Endpoint(Struct, frozen=True):
-    """A server to connect to: ``host:port``; where it asks for TLS, how it is verified and whether TLS comes first."""
+    """A server's ``host:port``. If it requires TLS, also the TLS context and whether the handshake comes first."""
 
     address: str
     tls: ssl.SSLContext | None = None
@@ -54,15 +54,15 @@ class Endpoint(Struct, frozen=True):
 
 
 Compose = Callable[[Sequence[NodeShell], int], Awaitable[Sequence[Mapping[str, bytes]]]]
-"""Returns the changed files of each node by path. The number is how many of the first nodes keep their identity."""
+"""A function that returns each node's changed files by path. The first so many nodes keep their identity."""
 
 
 class StepIO(Connection):
-    """The hands of one step (see ``model.action.Hands``).
+    """The input and output of one step (see ``model.action.ActionIO``).
 
-    ``record`` writes to the journal what is replaced; ``copy`` keeps a file beside the journal;
-    files are changed only in ``folders``, ``resolvers`` and the directories of the ``remote`` nodes; ``mark`` ends the
-    names of kept files. ``shells`` are the nodes that may be stopped, and ``diagnose`` looks at the cluster anew.
+    ``record`` writes the replaced state to the journal. ``copy`` stores a backup next to the journal. Files are changed
+    only in ``folders``, ``resolvers`` and the directories of the ``remote`` nodes. ``mark`` is the suffix of backup
+    names. ``shells`` are the nodes that may be stopped. ``diagnose`` returns a fresh report.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class StepIO(Connection):
 
     @property
     def mark(self) -> str:
-        """Return the number of the step."""
+        """Return the id of the step."""
         return self._mark
 
     def node(self, name: str) -> NodeShell:
@@ -112,11 +112,11 @@ class StepIO(Connection):
         return self._shells[name]
 
     async def send(self, node: str, arguments: Sequence[str], other: str, reading: Sequence[str]) -> None:
-        """Run a program on a node, and another one on ``other`` that reads what the first one writes."""
+        """Run ``arguments`` on ``node``, and pipe the output to the command ``reading`` on ``other``."""
         await self.node(node).send(arguments, self.node(other), reading)
 
     async def configuration(self, node: str, source: str, replaced: Collection[str]) -> Mapping[str, bytes]:
-        """Compose the files that a node gets with the identity of another one."""
+        """Return the configuration files, by path, that give ``node`` the identity of ``source``."""
         members = [source, *(name for name in self._shells if name != source and name not in replaced)]
         names = [*members, *sorted(replaced)]
         if self._compose is None:
@@ -137,7 +137,7 @@ class StepIO(Connection):
         while True:
             report = await self._diagnose()
             found = [each for each in report.findings if each.code in codes]
-            # while an election is under way some checks cannot tell
+            # some checks are skipped during an election
             if not found and not (report.is_unproven and time.monotonic() < start + ELECTION):
                 return
             if time.monotonic() > start + seconds:
@@ -165,8 +165,8 @@ class StepIO(Connection):
         return str(self._copy(content))
 
     def began(self, before: Mapping[str, object]) -> None:
-        """Write what is replaced to the journal."""
-        # whoever undoes it may have the journal alone
+        """Write the state that the step will replace to the journal."""
+        # record the use of sudo, because an undo may have only the journal
         by_sudo = {host.url for each in self._remote if (host := each.place.host) is not None and host.sudo}
         self._record({**before, "sudo": sorted(by_sudo)} if by_sudo else before)
         self._begun = True
@@ -190,11 +190,11 @@ class StepIO(Connection):
             raise RepairUncertain(str(error)) from None
 
     def kept_name(self, path: str) -> str:
-        """Return the name that the old file gets."""
+        """Return the path of a replaced file's backup."""
         return f"{path if split_location(path)[0] else os.path.realpath(path)}.before-{self._mark}"
 
     async def discard(self, path: str, kept: str, expected: str) -> bool:
-        """Remove the old file that stays beside ``path``, and what an interrupt left there."""
+        """Remove the backup of ``path`` and the temporary file of an interrupted write. Return true if any existed."""
         host, there = split_location(kept)
         if not host:
             return files.discard(self._own(path), self._own(kept), expected)
@@ -207,7 +207,7 @@ class StepIO(Connection):
         return bool(left)
 
     def _there(self, location: str) -> NodeShell:
-        """Return the node on another host whose directory has a file."""
+        """Return the shell of the remote node whose directory contains a file. Raises ``RepairRefused``."""
         host, path = split_location(location)
         inside = PurePosixPath(posixpath.normpath(path))
         for shell in self._remote:
@@ -219,7 +219,7 @@ class StepIO(Connection):
 
     def _own(self, path: str) -> Path:
         real = Path(os.path.realpath(path))
-        # a file that is reached by a link out of the directory given is still that node's
+        # a symbolic link in a node's directory counts as that node's file, even if it points outside
         given = Path(os.path.realpath(Path(path).parent))
         if not any(given.is_relative_to(folder) or real.is_relative_to(folder) for folder in self._folders):
             raise RepairRefused(f"{path} is not in the directory of a node on this machine")
@@ -232,7 +232,7 @@ class StepIO(Connection):
 
 @contextlib.asynccontextmanager
 async def connect(endpoints: Iterable[Endpoint], login: Credentials, seconds: float) -> AsyncIterator[Client]:
-    """Connect to the first server that lets us in. Raises ``RepairRefused`` where none does."""
+    """Connect to the first server that accepts the login. Raises ``RepairRefused`` if none does."""
     tried: list[str] = []
     for endpoint in endpoints:
         async with contextlib.AsyncExitStack() as stack:
@@ -255,7 +255,7 @@ async def connect(endpoints: Iterable[Endpoint], login: Credentials, seconds: fl
 
 
 async def _reachable(endpoint: Endpoint, seconds: float, stack: contextlib.AsyncExitStack) -> Endpoint | Missing:
-    """Return the endpoint at an address of this machine if it is in a pod."""
+    """Return the endpoint; for a pod, with the local address of a forwarded port."""
     shell = endpoint.pod
     if shell is None or not isinstance(shell.place.host, ContainerHost):
         return endpoint
@@ -281,7 +281,7 @@ def _options(endpoint: Endpoint, login: Credentials, seconds: float) -> dict[str
 
 
 async def _check_account(client: Client, login: Credentials) -> None:
-    """See that the credentials given are of the account that their file says; a made user may not ask."""
+    """Verify that supplied credentials belong to the expected account. Temporary users may not send this request."""
     if login.made is not None:
         return
     reply = await client.request("$SYS.REQ.USER.INFO", b"", timeout=60)
@@ -306,4 +306,4 @@ def _words(error: BaseException) -> str:
 
 
 async def _ignore(_error: Exception) -> None:
-    """Errors of a connection show where its answers are awaited."""
+    """Ignore a connection error. The request that awaits a response reports it."""

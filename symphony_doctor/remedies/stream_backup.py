@@ -20,16 +20,16 @@ _PART: Final = 128 * 1024
 _ANSWER: Final = 30.0
 _RESTORED: Final = 600.0
 _KNOWN: Final = 3.0
-"""Seconds in which all servers know of a subscription."""
+"""Seconds within which a subscription reaches all servers."""
 
 _BUSY: Final = 20.0
 """Seconds after which a server has given up an interrupted restore."""
 
 
 async def back_up(client: Client, stream: str, path: Path) -> None:
-    """Write a stream with its consumers to a file, which is complete or as it was. Raises ``RequestFailed``.
+    """Back up a stream with its consumers to a file, which is replaced atomically. Raises ``RequestFailed``.
 
-    Only a server that is not clustered, or the leader of the stream, answers.
+    Only a standalone server or the leader of the stream responds.
     """
     temporary = path.with_suffix(".new")
     inbox = client.new_inbox()
@@ -99,7 +99,7 @@ async def restore(client: Client, config: Mapping[str, Any], path: Path) -> None
 
 
 async def _target(client: Client, stream: str, last: int, head: dict[str, Any]) -> str:
-    """Return the subject that takes the parts of a stream; nothing where the stream is complete already."""
+    """Start a restore, and return the subject for its chunks; empty if the stream is already complete."""
     until = time.monotonic() + _BUSY
     while True:
         try:
@@ -115,7 +115,7 @@ async def _target(client: Client, stream: str, last: int, head: dict[str, Any]) 
 
 
 async def _last(client: Client, stream: str) -> int:
-    """Return the last sequence of a stream; -1 where there is none, or one that is being restored."""
+    """Return the last sequence of a stream; -1 if it does not exist or is being restored."""
     try:
         answer = await ask_jetstream(client, f"STREAM.INFO.{stream}", {}, seconds=1.0)
     except RequestFailed:
@@ -124,13 +124,13 @@ async def _last(client: Client, stream: str) -> int:
 
 
 async def _send(client: Client, target: str, part: bytes) -> bytes:
-    """Send a part, and return the answer; the last part is empty."""
+    """Send a chunk and return the response. The last chunk is empty."""
     until = time.monotonic() + _KNOWN
     while True:
         try:
             return (await client.request(target, part, timeout=_ANSWER if part else _RESTORED)).data
         except nats.errors.NoRespondersError:
-            # the server of the client has not heard yet that another one waits for the parts
+            # the subscription for the chunks has not reached the client's server yet
             if time.monotonic() > until:
                 raise
             await asyncio.sleep(0.1)

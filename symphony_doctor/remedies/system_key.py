@@ -1,4 +1,4 @@
-"""The signing key that the doctor adds to the system account, where symphony.config has only an operator's seed.
+"""The signing key that the doctor adds to the system account if symphony.config has only an operator's seed.
 
 Only a system user can push a JWT. So the first server gets the JWT as a file, which it reads at its next start. A user
 of the new key then logs in there and pushes the JWT to the others. The seed of the key is not stored; see ``seeds``.
@@ -55,13 +55,13 @@ class SystemKey(Struct, frozen=True):
     cluster: Cluster
     node: Node
     path: str
-    """of the JWT in the node's resolver directory"""
+    """the JWT's file in the node's resolver directory"""
     jwt: Jwt
     operator: str
     seconds: float
 
     def __repr__(self) -> str:
-        """Show no key."""
+        """Return a representation without secrets."""
         return "SystemKey()"
 
     @property
@@ -76,11 +76,11 @@ class SystemKey(Struct, frozen=True):
         return endpoints_of(self.cluster, self.reach)
 
     def with_key(self) -> SystemKey:
-        """Return this with a JWT that lists the doctor's key. A new salt keeps the users of a removed key invalid."""
+        """Return a copy whose JWT lists the doctor's key. A new salt keeps the users of a removed key invalid."""
         return self if self.seed else self._reissued(secrets.token_hex(8))
 
     def _reissued(self, salt: str) -> SystemKey:
-        """Return this with the key of a salt in place of the present one; with no key if the salt is empty."""
+        """Return a copy whose JWT has the key derived from ``salt`` instead of the current one; none if it is empty."""
         claims = claims_of(self.jwt)
         old = [nkey.public_of_seed(self.seed)] if self.seed else []
         new = [nkey.public_of_seed(derived_seed(self.operator, self.jwt.subject, salt))] if salt else []
@@ -90,7 +90,7 @@ class SystemKey(Struct, frozen=True):
         return replace(self, jwt=reissued(self.jwt, claims, self.operator))
 
     async def _newest(self, system: Client) -> SystemKey:
-        """Return this with the newest JWT of all resolvers, which only a user of the key can ask.
+        """Return a copy with the newest JWT of all resolvers. ``system`` must be logged in with the doctor's key.
 
         Raises ``JwtChangeError``.
         """
@@ -142,7 +142,7 @@ class SystemKey(Struct, frozen=True):
             await asyncio.sleep(0.5)
 
     async def remove(self, entry: Entry, journal: Journal) -> str:
-        """Remove the key of a step of the journal from all servers, and return a sentence on it."""
+        """Remove the key that a journal entry added from all servers, and return a message."""
         if self.jwt.subject != entry.parameters["account"]:
             raise RepairRefused("this cluster has another system account")
         if self.seed is not None and nkey.public_of_seed(self.seed) != entry.parameters["key"]:
@@ -186,7 +186,7 @@ async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: f
 
 
 async def find(reach: RepairAccess, cluster: Cluster, seconds: float) -> SystemKey:
-    """Return the newest JWT of all files, and the seed of a node, a local one first. Raises ``RepairRefused``."""
+    """Return the system account's newest JWT with an operator seed, preferably local. Raises ``RepairRefused``."""
     account, trusted = system_account(cluster), trusted_signers(cluster)
     holders = sorted((node for node, _ in reach.holders(trusted, cluster)), key=lambda each: each.name in reach.remote)
     if account is None or not holders:

@@ -27,9 +27,9 @@ ACTION: Final = "account.temporary-key"
 
 
 class TemporaryKeys(Struct, frozen=True):
-    """Adds temporary signing keys to accounts, signed by the operator's seed in symphony.config, and removes them.
+    """The manager of temporary signing keys. It edits account JWTs with the operator's seed from symphony.config.
 
-    ``name`` is the cluster's in the journal.
+    ``name`` is the cluster's name in the journal.
     """
 
     reach: RepairAccess

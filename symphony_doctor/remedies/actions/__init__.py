@@ -1,1 +1,1 @@
-"""The actions that the doctor brings along; they are found as those of other distributions are."""
+"""The built-in actions. They are loaded in the same way as those of plugins."""

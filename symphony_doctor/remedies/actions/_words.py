@@ -14,7 +14,7 @@ from symphony_doctor.remedies.connection import raise_if_refused
 from symphony_doctor.sources.remote.host import split_location
 
 SETTLE = 30.0
-"""Seconds in which what was changed must have taken effect."""
+"""Seconds within which a change must take effect."""
 
 RESTART = (
     Command(("sudo", "systemctl", "restart", "symphony"), comment="systemd", operation=Operation.RESTART),
@@ -23,7 +23,7 @@ RESTART = (
 
 
 def account_words(cluster: Cluster, key: str) -> str:
-    """Name an account for people."""
+    """Return an account's name and shortened key, for messages."""
     account = cluster.account(key)
     return (
         f"account {account.name} ({key[:6]}…{key[-4:]})" if account is not None and account.name else f"account {key}"
@@ -31,7 +31,7 @@ def account_words(cluster: Cluster, key: str) -> str:
 
 
 def location_of(node: Node, path: str) -> str:
-    """Return where a file of a node is: its path, after the host where that is not this machine."""
+    """Return the location of a node's file: its path, prefixed with the host if that is remote."""
     return f"{split_location(node.directory or '')[0]}{path}"
 
 
@@ -50,13 +50,13 @@ def meta_views(cluster: Cluster) -> dict[str, MetaView]:
 
 
 def missing_parameters(parameters: Mapping[str, str], *names: str) -> str | None:
-    """Say which parameters the proposal lacks."""
+    """Return a message that names the parameters which the remedy lacks; ``None`` if it has all."""
     lacking = [name for name in names if not parameters.get(name)]
     return f"the remedy does not contain {' and '.join(lacking)}" if lacking else None
 
 
 async def answer_of(action_io: ActionIO, subject: str, body: object) -> dict[str, Any]:
-    """Send a change and return its answer; raise ``RepairFailed`` with the server's own words."""
+    """Send a change and return the response. Raises ``RepairFailed`` with the server's error message."""
     answer = await action_io.change(subject, body)
     raise_if_refused(answer)
     return answer

@@ -1,9 +1,8 @@
-"""Account JWTs: the newest valid one to every resolver.
+"""The action that pushes the newest valid JWT of an account to every resolver.
 
-CLAIMS.UPDATE takes an expired, an older and a foreign JWT with code 200, so what is pushed is judged here.
-A resolver compares what it is sent with what it last wrote, not with its file: one whose file was deleted
-or damaged under it takes the same text for known. It is sent once more with a line end, which belongs to
-no JWT and changes the sum, and then again without.
+CLAIMS.UPDATE accepts expired, older and foreign JWTs with code 200, so this module validates the JWT first. A resolver
+compares a pushed JWT with the one that it last wrote, not with its file. So it does not rewrite a deleted or damaged
+file. To force that, the JWT is pushed with a trailing newline, which changes its hash, and then again without.
 """
 
 from __future__ import annotations
@@ -80,7 +79,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
 
 
 def push_obstacle(token: Token, key: str, cluster: Cluster) -> str | None:
-    """Say why a JWT may not be pushed; ``None`` where it may."""
+    """Return the reason why a JWT must not be pushed; ``None`` if it may be."""
     if token.kind != "account" or token.subject != key:
         return "it is not a JWT of this account"
     if not token.signature_valid:
@@ -104,7 +103,7 @@ def _held(node: Node, key: str) -> Token | None:
 def _differs(node: Node, key: str, token: Token | None, newest: Token) -> bool:
     if token is not None:
         return token.digest != newest.digest
-    # a server that lists it, whose JWT was not seen, is not known to lack it; one with a damaged file is
+    # a server that lists the account may have the JWT, unless its files were read and show that it is damaged
     listed = isinstance(node.accounts, Seen) and key in node.accounts.value
     return not listed or isinstance(node.account_files, Seen)
 
@@ -137,12 +136,12 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
 
 
 async def _text(step: Step, action_io: ActionIO, servers: int) -> bytes:
-    """Find the very JWT that was planned: in the file it was seen in, else with a resolver."""
+    """Return the exact JWT that was planned, from its source file or else from a resolver."""
     source = await _read(action_io, step["source"]) if step["source"] else None
     candidates = [] if source is None else [source]
     told = await action_io.ask_all(f"$SYS.REQ.ACCOUNT.{step['account']}.CLAIMS.LOOKUP", b"", servers)
     if len(told) < servers:
-        # the one that is silent may hold a newer one, which a push would overwrite
+        # a resolver that did not respond may have a newer JWT, which a push would overwrite
         raise RepairRefused(f"only {len(told)} of {servers} resolvers reported their JWT")
     candidates += told
     for content in candidates:
@@ -177,11 +176,11 @@ async def _read(action_io: ActionIO, path: str) -> bytes | None:
     try:
         return await action_io.read(path)
     except (RepairRefused, DoctorError):
-        return None  # a node of another machine
+        return None  # the file is on a host without access
 
 
 async def _before(step: Step, action_io: ActionIO) -> dict[str, str | None]:
-    """Keep what stands in the files that the servers are going to write, as far as they can be read."""
+    """Back up the readable files that the servers will overwrite. Return the backup of each path."""
     kept: dict[str, str | None] = {}
     for path in filter(None, step["files"].split("\n")):
         try:
@@ -221,7 +220,7 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     if not files:
         raise RepairRefused("resolvers keep the pushed JWT, and their files could not be read")
     old = {path: None if kept is None else await _kept(action_io, kept) for path, kept in files.items()}
-    # of an undoing that failed in the middle, some are back already
+    # an undo that failed midway has already restored some files
     current = {path: content for path in files if (content := await action_io.read(path)) != old[path]}
     if not current:
         raise RepairRefused("nothing to undo: all files have their former content")

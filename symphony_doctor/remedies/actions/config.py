@@ -1,6 +1,6 @@
-"""One key of a configuration file, by position: comments, order and spelling of all else survive.
+"""Actions that edit one key of a configuration file in place. All other text, with its comments, stays.
 
-In nats.config a key is set, removed, or copied with all that is in it from another node.
+In nats.config a key is set, removed, or copied with its whole value from another node.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
             return step
         steps.append(replace(step, action=action))
         if parameters["key"] == "cluster.authorization":
-            # what a server asks for, it shows to the others too
+            # a server also uses its own route credentials to connect to the others
             login = _nats_step({**parameters, "key": "cluster.routes", "operation": "log-in"}, cluster, node)
             steps += [login] if isinstance(login, Step) else []
     return tuple(steps)
@@ -157,7 +157,7 @@ def _is_sound(key: str, value: str) -> bool:
 def _rename_refused(cluster: Cluster, node: Node, value: str) -> Refusal | None:
     """Refuse to rename a server that holds data: it becomes a new peer and deletes its copy of every stream.
 
-    It keeps them under the name with which it runs, and under that of a peer that no server is, which it had before.
+    Two names keep the data: the one that the server runs with, and its former name if that is still a peer.
     """
     taken = {
         other.server_name.value for other in cluster.nodes if other is not node and isinstance(other.server_name, Seen)
@@ -263,14 +263,14 @@ class _UnreadError(Exception):
 
 
 class _Files(dict[str, bytes | None]):
-    """The files that were read for an edit, which is repeated until it has all of them."""
+    """The files read for an edit. A missing one raises ``_UnreadError``; it is then read and the edit repeated."""
 
     def __missing__(self, location: str) -> bytes | None:
         raise _UnreadError(location)
 
 
 async def _edit(step: Step, action_io: ActionIO) -> tuple[bytes, bytes]:
-    """Return a file as it is and as the step wants it."""
+    """Return the content of the step's file before and after the edit."""
     files = _Files()
     while True:
         try:
@@ -291,7 +291,7 @@ def _edited(step: Step, files: _Files) -> tuple[bytes, bytes]:
 
 
 def edited(raw: bytes, path: str, change: SettingChange) -> bytes:
-    """Change one setting in the text of a nats.config. Raises ``RepairRefused`` where the result is not certain."""
+    """Change one setting in the text of a nats.config. Raises ``RepairRefused`` if the result is uncertain."""
 
     def refuse(name: str) -> bytes:
         raise FileNotFoundError(name)
@@ -351,7 +351,7 @@ def _changed_nats(raw: bytes, path: str, change: SettingChange, parsed: Callable
 
 
 def _must_be_right(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, ...], wanted: _Wanted) -> None:
-    """Raise ``EditError`` where more than the one key would change, or where the server would not start."""
+    """Raise ``EditError`` if more than the one key would change, or if the server would not start."""
     if not nats_edit.is_only_change(old, new, keys, wanted):
         raise nats_edit.EditError("the edit would change other keys, or the server would read a different value")
     known = {(each.message, each.warning) for each in nats_config.problems(old)}
@@ -361,7 +361,7 @@ def _must_be_right(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, 
 
 
 def _copied_nats(step: Step, raw: bytes, keys: tuple[str, ...], files: _Files) -> bytes:
-    """Take a key as it is written on another node; paths in the directory of that node lead to this one's."""
+    """Copy a key from another node's nats.config. Paths in that node's directory are mapped to this node's."""
     path, origin, text = step["path"], step["from"], raw.decode()
     there, here = (posixpath.dirname(split_location(each)[1]) for each in (origin, path))
     theirs = (files[origin] or b"").decode()
@@ -384,7 +384,7 @@ def _copied_nats(step: Step, raw: bytes, keys: tuple[str, ...], files: _Files) -
 
 
 def _must_have_own_files(new: nats_config.Map, path: str, source: nats_config.Map, files: _Files) -> None:
-    """Raise ``EditError`` where two nodes would share a store, or where a certificate is not there."""
+    """Raise ``EditError`` if two nodes would share a store, or if a certificate file is missing."""
     host, path = split_location(path)
     store = nats_edit.value_at(new, ("jetstream", "store_dir"))
     place = store.value if isinstance(store, nats_config.Scalar) else ""
@@ -428,7 +428,7 @@ def _parsed(raw: bytes, location: str, files: _Files) -> nats_config.Map:
             raise FileNotFoundError(included)
         return content
 
-    # what the server's environment holds is not known here: only a setting that does not use it is changed
+    # the server's environment is unknown here, so only settings that do not use it are changed
     return nats_config.parse(raw, path, read_include=include, environment={}, keep_unknown=True)
 
 

@@ -1,4 +1,4 @@
-"""A single instance with data becomes a cluster: by the steps of `symphony-doctor join`, which lose no stream."""
+"""The action that turns a single instance with data into a cluster, by the steps of `symphony-doctor join`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The meta group: a peer that is no server any more, and a quorum that is lost for good."""
+"""Actions on the meta group: remove a stale peer, and rescue a quorum that is permanently lost."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from symphony_doctor.remedies.actions._words import (
 from symphony_doctor.safety.prediction import Prediction
 
 _SILENT = 10.0
-"""Seconds after which a leader counts a peer as not heard (raft.go, lost quorum interval)."""
+"""Seconds without contact after which a leader counts a peer as offline (raft.go, lost quorum interval)."""
 
 _RESCUE_SINCE = (2, 15)
 _JSZ = "$SYS.REQ.SERVER.PING.JSZ"
@@ -32,7 +32,7 @@ _PING = "$SYS.REQ.SERVER.PING"
 _REMOVE = "$JS.API.SERVER.REMOVE"
 _RESCUE = "$JS.API.META.RESCUE"
 _MANY = 64
-"""More servers than any cluster has: questions to all are then answered until their time is over."""
+"""More servers than any cluster has, so that a broadcast request collects responses until its timeout."""
 
 
 def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -75,7 +75,7 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 
 def _is_server(cluster: Cluster, name: str) -> str | None:
-    """Say why a name is that of a server of this cluster; ``None`` where nobody has it."""
+    """Return the reason why a name belongs to a live server or a node; ``None`` if it belongs to neither."""
     for node in cluster.nodes:
         if name == node.name or name == _server_name(cluster, node.name):
             return f"{name} is a node of this cluster. Never remove a peer that is a node"
@@ -91,7 +91,7 @@ def _server_name(cluster: Cluster, node: str) -> str | None:
 
 
 def _is_peer(shown: str, name: str, peer_id: str) -> bool:
-    # a leader that has not met the peer since its start shows its id in the place of the name
+    # a leader without contact to the peer since its start reports the peer id instead of the name
     return shown == name or bool(peer_id and f"(peerID: {peer_id})" in shown)
 
 
@@ -167,7 +167,7 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 
 def _lost_streams(cluster: Cluster, lost: list[str]) -> tuple[str, ...]:
-    """Name the streams whose only copies were on nodes that are lost."""
+    """Return a line for the plan that lists the streams whose only copies are on the lost nodes."""
     streams = dict.fromkeys(each.name for each in Prediction(cluster).last_copies(lost))
     return (f"streams that lose their only copy and come back empty: {', '.join(streams)}",) if streams else ()
 

@@ -1,4 +1,4 @@
-"""Streams: another number of replicas, another leader, or the same configuration once more."""
+"""Actions on streams: change the number of replicas, move the leader, or reapply the configuration."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Ste
 def _scaling(
     action: str, stream: Stream, cluster: Cluster, replicas: tuple[int, int], title: str, change: str
 ) -> tuple[Step, ...] | Refusal:
-    """Return the step that takes a stream from one number of ``replicas`` to another, or why that is not safe now."""
+    """Return the step that scales a stream, or a refusal if that is unsafe. ``replicas`` is (current, wanted)."""
     had, wanted = replicas
     if len(running_nodes(cluster)) < wanted:
         return Refusal(f"{wanted} replicas need {wanted} servers, but only {len(running_nodes(cluster))} are up")
