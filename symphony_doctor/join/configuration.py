@@ -1,4 +1,4 @@
-"""Configuration of all nodes of a cluster to be: read where they are, composed from the primary's, checked."""
+"""The configuration of a future cluster: read each node's files, and compose new ones from the primary's."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ CLUSTER: Final = "symphony-cluster"
 _UI: Final = ("network", "uiport")
 _MOST_PORT: Final = 65535
 _LABEL: Final = re.compile(r"(?!symphony)[A-Za-z][A-Za-z0-9-]*")
-"""A name of a host or a directory that tells nodes apart; most directories are called symphony."""
+"""A host or directory name that can serve as a server name. Most directories are called symphony, so that cannot."""
 
 _LOOPBACK: Final = re.compile(r"127\.|localhost$|::1$")
 _IP: Final = re.compile(r"[0-9.]+|[0-9a-fA-F:]*:[0-9a-fA-F:]*")
@@ -41,7 +41,7 @@ _BCRYPT: Final = re.compile(r"\$2[abxy]\$")
 
 
 class NodeFiles(Struct, frozen=True):
-    """The files of a node as they are, ``None`` where there are none."""
+    """The configuration files of a node and their parsed values; ``None`` for a file that does not exist."""
 
     shell: NodeShell
     nats: str | None
@@ -51,7 +51,7 @@ class NodeFiles(Struct, frozen=True):
     machine: str
     """the same for all nodes that share the ports of one machine"""
     address: str
-    """the host by which other nodes reach this one; empty where all nodes are on this machine"""
+    """the host by which other nodes reach this one; empty if all nodes are on one machine"""
 
     @property
     def client(self) -> str:
@@ -74,7 +74,7 @@ class NodeFiles(Struct, frozen=True):
 
 
 class PlannedNode(Struct, frozen=True):
-    """A node with the files that it gets; ``before`` is how it is."""
+    """A node in a join plan, with its files ``before`` and ``after`` the join."""
 
     before: NodeFiles
     network: NodeNetwork
@@ -89,7 +89,7 @@ class PlannedNode(Struct, frozen=True):
 
     @property
     def shell(self) -> NodeShell:
-        """Return where it is."""
+        """Return the shell on the node's host."""
         return self.before.shell
 
     @property
@@ -98,7 +98,7 @@ class PlannedNode(Struct, frozen=True):
         return self.after.client
 
     def shown(self) -> tuple[str, ...]:
-        """Return the settings that a join decides on, as they are written; no identity and no password."""
+        """Return the settings that the join chooses, one line each for display, without identities or passwords."""
         text, file = self.after.nats or "", NATS
         keys = (("server_name",), ("port",), ("websocket", "port"), ("jetstream", "store_dir"), ("resolver", "dir"))
         found = [(".".join(key), source_at(text, file, key)) for key in keys]
@@ -116,8 +116,8 @@ class PlannedNode(Struct, frozen=True):
 
 
 async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> tuple[NodeFiles, ...]:
-    """Read the configuration of all nodes. ``addresses`` are hosts that were given, by the name of the node."""
-    # where one node cannot be read, the reading of the others ends before the error is raised
+    """Read the configuration of all nodes. ``addresses`` are the hosts that the user specified, by node name."""
+    # if one node cannot be read, the other reads end before the error is raised
     async with TaskGroup() as tasks:
         reading = [tasks.begin(number, _read(shell)) for number, shell in enumerate(shells)]
         await tasks.done()
@@ -135,13 +135,13 @@ async def _read(shell: NodeShell) -> NodeFiles:
 
 
 async def _machine(shell: NodeShell) -> str:
-    """Return what tells machines, and their network namespaces, apart: SSH can lead to this one as well."""
+    """Return an id of the node's machine and network namespace. An SSH address is not one: it can be this machine."""
     script = "cat /proc/sys/kernel/random/boot_id && readlink /proc/self/ns/net || hostname"
     return (await shell.run(script, what="identify the machine")).decode("utf-8", "replace")
 
 
 def _this_machine() -> str:
-    """Return what ``_machine`` returns for a node here; nothing on other systems than Linux."""
+    """Return the id of this machine, as ``_machine`` does; empty on systems other than Linux."""
     try:
         return f"{Path('/proc/sys/kernel/random/boot_id').read_text()}{Path('/proc/self/ns/net').readlink()}\n"
     except OSError:
@@ -156,7 +156,7 @@ def _decoded(raw: bytes, shell: NodeShell) -> str:
 
 
 def read_config(text: str, file: str) -> NatsConfig:
-    """Read a nats.config that stands by itself. Raises ``InputError``."""
+    """Parse a nats.config that includes no other file. Raises ``InputError``."""
 
     def refuse(name: str) -> bytes:
         included = name.rpartition("/")[2]
@@ -177,7 +177,7 @@ def read_config(text: str, file: str) -> NatsConfig:
 
 
 async def _hosts(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> list[str]:
-    """Return the host of each node for its routes: as given, else as SSH connections see both ends."""
+    """Return each node's host for routes: the specified one, else an address from the SSH connections."""
     ends: dict[str, list[str]] = {}
     for shell in shells:
         if shell.place.host is not None and shell.host not in ends:
@@ -206,9 +206,9 @@ def plan_nodes(
 ) -> tuple[PlannedNode, ...]:
     """Compose the files of all nodes, the primary first. Raises ``InputError`` or ``UsageError``.
 
-    ``members`` are names of servers that are in the cluster of the primary: their files change in their routes alone.
-    ``former`` are names of members that are gone. An empty node of that name would lose their single copies.
-    ``inherited`` are names that all nodes but the primary get.
+    ``members`` are the servers already in the primary's cluster; only their routes change. ``former`` are the names of
+    lost members. They are not reused, because an empty node of that name would lose their single copies. ``inherited``
+    are the names to give to all nodes except the primary.
     """
     primary = nodes[0]
     if primary.nats is None or primary.config is None or primary.symphony is None:
@@ -262,7 +262,7 @@ def _planned(
 
 
 def _with_own_host(text: str, node: NodeFiles, primary: NodeFiles, file: str) -> str:
-    """Replace an address of the primary's machine, on which no server of another one can listen."""
+    """Replace a listen address of the primary's machine, which a server on another machine cannot bind."""
     config = read_config(text, file)
     if node.machine == primary.machine or primary.config is None:
         return text
@@ -271,13 +271,13 @@ def _with_own_host(text: str, node: NodeFiles, primary: NodeFiles, file: str) ->
         (("websocket",), config.websocket, primary.config.websocket),
     ):
         if mine and theirs and mine.host and mine.host == theirs.host and not _LOOPBACK.match(mine.host):
-            host = node.address if _IP.fullmatch(node.address) else "0.0.0.0"  # noqa: S104 - as without a host
+            host = node.address if _IP.fullmatch(node.address) else "0.0.0.0"  # noqa: S104 - the server's default
             text = with_host(text, file, block, host)
     return text
 
 
 def _is_same(old: NatsConfig, new: NatsConfig) -> bool:
-    """Tell whether a member has all routes already: then its file stays as people wrote it."""
+    """Tell whether a member already has all routes, so that its file can stay unchanged."""
     if old.cluster is None or new.cluster is None or old.server_name is None or old.cluster.name is None:
         return False
     routes = ({(each.host, each.port) for each in config.cluster.routes} for config in (old, new) if config.cluster)
@@ -285,7 +285,7 @@ def _is_same(old: NatsConfig, new: NatsConfig) -> bool:
 
 
 def _names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozenset[str]) -> list[str]:
-    """Choose server names: those that exist, else those given, else of host or directory, else node2, node3 ..."""
+    """Choose a server name for each node: its configured one, its --node name, its host or directory, or nodeN."""
     own = [_own_name(node) for node in nodes]
     taken: list[str] = []
     for at, (node, name) in enumerate(zip(nodes, own, strict=True)):
@@ -302,7 +302,7 @@ def _names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozense
 
 
 def _inherited_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> list[str]:
-    """Give each node but the primary one of the names: its own, else the one that it was given, else the next."""
+    """Assign ``names`` to all nodes except the primary: by configured name, else by --node name, else in order."""
     left, found = list(names), {0: _own_name(nodes[0]) or "node1"}
     for choose in (_own_name, lambda node: node.shell.place.name, lambda _: next(iter(left), None)):
         for at, node in enumerate(nodes):
@@ -317,7 +317,7 @@ def _own_name(node: NodeFiles) -> str | None:
 
 
 class _Ports:
-    """Ports that are taken on each host; of two nodes that want one, the later gets the next that is free."""
+    """The port allocation on each machine. If two nodes want the same port, the later one gets the next free port."""
 
     def __init__(self, nodes: Sequence[NodeFiles]) -> None:
         self._taken: dict[str, set[int]] = {}
@@ -330,7 +330,7 @@ class _Ports:
         self._here = {_this_machine(), *(node.machine for node in nodes if node.shell.place.host is None)}
 
     def take(self, node: NodeFiles, own: int | None, usual: int) -> int:
-        """Return a node's own port, or the next free one after the usual."""
+        """Allocate the node's ``own`` port if possible, else the next free one after it or after ``usual``."""
         taken = self._taken.setdefault(node.machine, set())
         port = own if own is not None and own not in taken else None
         if port is None:
@@ -353,7 +353,7 @@ class _Ports:
         return self._uis.get(node.shell.place.identity)
 
     def take_ui(self, node: NodeFiles, usual: int | None) -> None:
-        """Choose the UI port; where no file has one, Symphony's default stays."""
+        """Allocate the UI port of a node. If the primary sets none, Symphony's default stays."""
         if usual is not None:
             self._uis[node.shell.place.identity] = self.take(node, node.ui_port, usual)
 
@@ -389,7 +389,7 @@ def _network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports: _Por
     ports.take_ui(node, primary.ui_port)
     block = config.cluster if config else None
     listen = block.listen if block else None
-    # 6222 beside 4222, and as far from other client ports
+    # the route port is 6222 for client port 4222, and at the same distance from other client ports
     base = usual + DEFAULT_ROUTE_PORT - DEFAULT_CLIENT_PORT
     if first and first.cluster and first.cluster.listen:
         base = first.cluster.listen.port
@@ -411,7 +411,7 @@ def _network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports: _Por
 
 
 def _expected_port(node: NodeFiles, nodes: Sequence[NodeFiles]) -> int | None:
-    """Return the port of this machine to which the others have a route, and on which none of them listens."""
+    """Return the one port that the other nodes on this machine have a route to but do not listen on; else ``None``."""
     others = [each.config.cluster for each in nodes if each is not node and each.config and each.config.cluster]
     if any(each.machine != node.machine for each in nodes):
         return None
@@ -443,7 +443,7 @@ def _bracketed(host: str) -> str:
 
 
 def _route_login(primary: NodeFiles) -> str:
-    """Return user and password that the primary asks of routes, as they stand in a URL."""
+    """Return the primary's route credentials as the ``user:password@`` part of a URL; empty without any."""
     text, file = primary.nats or "", primary.shell.path(NATS)
     if source_at(text, file, ("cluster",)) is None or source_at(text, file, ("cluster", "authorization")) is None:
         return ""

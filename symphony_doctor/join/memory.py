@@ -1,7 +1,7 @@
-"""Carries streams in memory over the restart of their only server.
+"""Backup and restore of memory streams across a restart of their only server.
 
-Such a stream is held first, so that its server acknowledges no message that the backup lacks. Until it is restored, a
-placeholder has its name: a client that created the stream again would block the restore.
+A stream is first held: it accepts and delivers nothing, so its server acknowledges no message that the backup lacks.
+Until the restore, a placeholder stream has its name, because a client that recreated it would block the restore.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _NO_CONSUMER: Final = 10014
 
 
 class NamedLoss(Struct, frozen=True):
-    """Something that a change destroys. It needs a confirmation of ``name``: a stream of ``account``, or a node."""
+    """Data that a change destroys. The user must confirm it by ``name``: a stream of ``account``, or a node."""
 
     name: str
     sentence: str
@@ -59,12 +59,12 @@ class NamedLoss(Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """Return the sentence with the account: several can have a stream of this name."""
+        """Return the sentence with the account, because several accounts can have a stream of this name."""
         return f"{self.sentence} (account {self.account})" if self.account else self.sentence
 
 
 def volatile(streams: Collection[StreamRecord]) -> list[StreamRecord]:
-    """Return the streams in memory that do not fill up again from an origin."""
+    """Return the memory streams whose messages or consumer positions no origin can restore."""
     return [each for each in streams if not each.is_file and (_positions(each) or not _refills(each))]
 
 
@@ -80,7 +80,7 @@ def refilled(cluster: Cluster) -> tuple[tuple[str, str], ...]:
 
 
 def with_refills(streams: Iterable[StreamRecord], keys: Iterable[tuple[str, str]]) -> tuple[StreamRecord, ...]:
-    """Return streams in which those that ``refilled`` has named are marked."""
+    """Return the streams with ``refills`` set on those in ``keys``, the result of ``refilled``."""
     marked = set(keys)
     return tuple(replace(each, refills=each.key in marked) for each in streams)
 
@@ -90,7 +90,10 @@ def _positions(stream: StreamRecord) -> list[str]:
 
 
 def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
-    """Say why a stream cannot be carried into a ``cluster``, or out of one if that is empty."""
+    """Return the reason why a memory stream cannot be backed up and restored; an empty string if it can.
+
+    ``cluster`` is the name of the target cluster, or empty for a standalone server.
+    """
     if server.is_clustered and not server.leader:
         return "a server without a quorum cannot back it up"
     if version_numbers(server.version) < _BACKS_UP_MEMORY:
@@ -103,7 +106,7 @@ def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
 
 
 def restart_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
-    """Yield what a restart of the only server destroys, although all is carried over that can be."""
+    """Yield the losses that a restart of the only server causes despite the backups."""
     for each in volatile(streams):
         # a work queue can be empty at this moment, and have messages at the next
         if each.last and (why := obstacle(each, server, cluster)):
@@ -137,7 +140,7 @@ def _is(kind: str, config: Mapping[str, Any]) -> bool:
 
 
 async def hold(client: Client, streams: Iterable[StreamRecord]) -> None:
-    """Let streams accept and deliver no further message."""
+    """Freeze streams for their backup: detach their subjects and pause their durable consumers."""
     is_paused = False
     for stream in streams:
         if stream.config.get("subjects") and not stream.config.get("sealed"):
@@ -156,14 +159,14 @@ async def hold(client: Client, streams: Iterable[StreamRecord]) -> None:
 
 
 async def carry_out(client: Client, stream: StreamRecord, path: Path) -> None:
-    """Back up a held stream. A placeholder leaves the backup of its stream as it is."""
+    """Back up a held stream. If only its placeholder exists, the earlier backup stays."""
     info = await stream_info(client, stream.name)
     if info is not None and not _is(_PLACEHOLDER, info["config"]):
         await back_up(client, stream.name, path)
 
 
 async def bring_back(client: Client, stream: StreamRecord, path: Path) -> str:
-    """Let a stream work again, from its backup if its server restarted. Return what is lost, if anything."""
+    """Unfreeze a stream, or restore it if its server restarted. Return a sentence on any loss, else ""."""
     info = await stream_info(client, stream.name)
     last = last_sequence(path)
     if info is not None and (_is(_PLACEHOLDER, info["config"]) or (last and not info["state"]["last_seq"])):
@@ -195,7 +198,7 @@ async def create_again(client: Client, stream: StreamRecord) -> None:
 
 
 async def create_consumers(client: Client, stream: StreamRecord) -> None:
-    """Create the durable consumers that ended with their server."""
+    """Recreate the durable consumers that were in memory when their server stopped."""
     for each in stream.consumers:
         if each.is_durable and not (stream.is_file and each.is_kept):
             subject = f"{stream.name}.{each.name}"
@@ -208,7 +211,7 @@ async def create_consumers(client: Client, stream: StreamRecord) -> None:
 
 
 async def _pause(client: Client, stream: str, consumer: str, until: str | None) -> bool:
-    """Pause a consumer, or end its pause; tell whether it exists."""
+    """Pause a consumer until a time, or resume it with ``None``. Return false if it does not exist."""
     try:
         await ask_jetstream(client, f"CONSUMER.PAUSE.{stream}.{consumer}", {"pause_until": until})
     except RequestFailed as error:

@@ -1,6 +1,6 @@
-"""The nats.config of a node that joins a cluster: the primary's identity with names, addresses and paths of its own.
+"""The nats.config of a joining node: the primary's identity with the node's names, addresses and paths.
 
-The text of the primary is edited by position, so that comments and settings that this module does not know survive.
+The primary's text is edited in place, so that comments and unknown settings survive.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _OWN: Final = (
     ("websocket", "ws"),
     ("server_tags",),
 )
-"""Settings of a node alone, in groups: of a group that the node has, nothing is taken from the primary."""
+"""Groups of per-node settings. If a node sets any key of a group, it takes none of that group from the primary."""
 
 _OWN_BELOW: Final = (
     ("jetstream", "store_dir"),
@@ -36,7 +36,7 @@ _OWN_BELOW: Final = (
     ("jetstream", "max_file_store"),
     ("resolver", "dir"),
 )
-"""Settings of a node alone within blocks that are otherwise the primary's."""
+"""Per-node settings inside blocks that otherwise come from the primary."""
 
 
 class NodeNetwork(Struct, frozen=True):
@@ -65,13 +65,13 @@ def joining_config(
 ) -> str:
     """Return the nats.config of a joining node. Raises ``EditError`` or ``FormatError``.
 
-    ``own`` is its present one. ``moved`` are the directories of the primary and of the node: absolute paths below the
-    one become paths below the other. With ``shares_machine`` other nodes have the ports of the primary.
+    ``own`` is the node's current nats.config. ``moved`` are the directories of the primary and of the node: absolute
+    paths in the first are mapped to the second. With ``shares_machine``, the node cannot use the primary's ports.
     """
     text, header = primary, []
     for group in _OWN:
         mine = [(key, source) for key in group if own and (source := source_at(own, file, (key,))) is not None]
-        # the tags of the primary are of its own machine
+        # the primary's tags describe its machine, so they are never copied
         if mine or "server_tags" in group or (shares_machine and group is _MONITORING):
             for key in group:
                 text = remove_key(text, file, (key,))
@@ -88,9 +88,9 @@ def joining_config(
 
 
 def _shared_block(primary: str, own: str | None, file: str) -> str | None:
-    """Return the primary's cluster block with what is a node's own: the address that it advertises, and its TLS files.
+    """Return the primary's cluster block with the node's own advertised address and TLS files.
 
-    Without one, it is the node's own block, but for the login that routes of its former cluster needed.
+    If the primary has none, return the node's own block without the route credentials of its former cluster.
     """
     shared = source_at(primary, file, ("cluster",))
     mine = source_at(own, file, ("cluster",)) if own else None
@@ -137,7 +137,7 @@ def without_tag(text: str, file: str) -> str:
 
 
 def _cluster(block: str | None, network: NodeNetwork, file: str) -> str:
-    """Write the cluster block: what a former one has beside name, address and routes is kept."""
+    """Return the text of the cluster block. It keeps the former block's settings except name, address and routes."""
     routes = _routes(network.routes)
     if block is None or block.strip("{} \t\r\n") == "":
         return (
@@ -193,7 +193,7 @@ _PATHS: Final = (
 
 
 def _rebased(text: str, file: str, moved: tuple[str, str]) -> str:
-    """Let absolute paths below the primary's directory lead below the node's own."""
+    """Map absolute paths in the primary's directory to the node's directory."""
     before, after = moved
     if before == after:
         return text

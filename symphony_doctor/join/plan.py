@@ -1,6 +1,6 @@
-"""The plan of a join: what there is, which files change, what happens to the data, and what stands in the way.
+"""The plan of a join: the current state, the files that change, the effect on the data, and the obstacles.
 
-Nothing is changed here. Whatever is uncertain raises an error that says what is missing.
+Planning changes nothing. Any uncertainty raises an error that names the missing information.
 """
 
 from __future__ import annotations
@@ -38,24 +38,24 @@ _FORGETS_NUMBERED: Final = re.compile(r"2\.10\.")
 """Versions that restore no message of a stream with first_seq: measured with 2.10.26, and not with 2.11.11."""
 
 Observe = Callable[[Request], Awaitable[Cluster]]
-"""Gathers the evidence of a request."""
+"""A function that collects the evidence for a request and returns the snapshot."""
 
 
 class JoinPlan(Struct, frozen=True):
-    """Everything that is known before the first change."""
+    """The plan of a join: the nodes with their new files, the primary's streams, and the expected losses."""
 
     nodes: tuple[PlannedNode, ...]
     grows: bool = False
     state: ServerState | None = None
     streams: tuple[StreamRecord, ...] = ()
     held: Mapping[str, int] = field(default_factory=dict)
-    """streams on the disks of joining nodes, by node: they are kept and not used"""
+    """the number of streams on the disk of each joining node; they are kept but not used"""
     size: int = 0
     inherits: bool = False
     """the new nodes get the names of lost ones, and a copy of the primary's storage"""
     losses: tuple[NamedLoss, ...] = ()
     limited: Mapping[tuple[str, str], str] = field(default_factory=dict)
-    """streams for whose replicas there is no room, with what they need"""
+    """the streams without room for their replicas, each with the reason"""
 
     @property
     def is_complete(self) -> bool:
@@ -75,7 +75,7 @@ async def plan_join(
     observe: Observe,
     replaced: Sequence[str] = (),
 ) -> JoinPlan:
-    """Look at all nodes and plan. Raises ``UsageError`` or ``InputError`` for what stands in the way."""
+    """Examine all nodes and plan the join. Raises ``UsageError`` or ``InputError`` for an obstacle."""
     files = await read_nodes(shells, addresses)
     if access is None:
         return JoinPlan(plan_nodes(files))
@@ -108,7 +108,7 @@ async def plan_join(
 
 
 def _lost_with_nodes(cluster: Cluster, replaced: Sequence[str]) -> Iterator[NamedLoss]:
-    """Yield what only the replaced nodes had. What is unknown is confirmed by the name of its node."""
+    """Yield the data that only the replaced nodes had. An unknown loss is confirmed by the node's name."""
     for each in lost_with(cluster, Operation.REMOVE, replaced) if replaced else ():
         if isinstance(each, PossibleLoss):
             yield NamedLoss(each.node, f"It is unknown whether {each.node} had the only copy of a stream or a consumer")
@@ -149,7 +149,7 @@ async def _future_room(
 
 
 async def _must_have_space(nodes: Sequence[PlannedNode], store: str) -> int:
-    """Return the size of a store on the first node. Raises ``InputError`` where a node has no space for a copy."""
+    """Return the size of a store on the first node. Raises ``InputError`` if a node has no space for a copy."""
     size, free = await nodes[0].shell.space(f"{store}/jetstream")
     for node in nodes:
         if node is not nodes[0]:
@@ -181,10 +181,10 @@ def _must_replace_all(primary: str, count: int, cluster: Cluster, replaced: Sequ
 
 
 def _lost_members(primary: str, cluster: Cluster) -> dict[str, str]:
-    """Return the other members of the primary's cluster by peer id; a name that nobody knows is empty."""
+    """Return the names of the other members of the primary's cluster by peer id. An unknown name is empty."""
     stores = [each.store.value.meta for each in cluster.nodes if isinstance(each.store, Seen)]
     peers = {peer for each in stores if isinstance(each, Seen) for peer in each.value.peers}
-    # the others are known by the addresses of routes alone after a restart of the primary
+    # after a restart, the primary knows the others only by their route addresses
     names = {peer_id(each.peer_name): each.peer_name for each in cluster.nodes if isinstance(each.server_name, Seen)}
     names |= {each.peer_id: each.name for each in quorum_of(cluster).removed if each.name != each.peer_id}
     found = {peer: names.get(peer) or name_of_peer(peer, (primary,)) or "" for peer in peers | names.keys()}
@@ -194,7 +194,7 @@ def _lost_members(primary: str, cluster: Cluster) -> dict[str, str]:
 async def _primary(
     files: NodeFiles, access: JoinAccess, replaced: Sequence[str]
 ) -> tuple[ServerState, ServerState | None, tuple[StreamRecord, ...]]:
-    """Ask the primary's server. Raises ``InputError`` where it does not answer."""
+    """Query the primary's state, the meta leader's state and the streams. Raises ``InputError`` without a response."""
     found = await find_endpoint(files.client, access)
     if isinstance(found, Missing):
         raise InputError(f"{files.shell.name} does not respond: {found.why}. Start it first")
@@ -206,7 +206,7 @@ async def _primary(
                 raise InputError(f"{name} does not report its state. Use system-account credentials for --creds")
             leader = await read_state(system, state.leader) if state.leader else None
             if leader is not None:
-                # it calls a peer current for some seconds after a kill
+                # a leader reports a killed peer as current for some seconds
                 dead = [each for each in leader.peers if each in replaced and await read_state(system, each) is None]
                 leader = replace(leader, peers=tuple(each for each in leader.peers if each not in dead))
             if leader is not None and len(leader.peers) < leader.size // 2:
@@ -221,7 +221,7 @@ async def _primary(
 def _members(
     files: Sequence[NodeFiles], state: ServerState, leader: ServerState | None, replaced: Sequence[str]
 ) -> frozenset[str]:
-    """Return the servers of the primary's cluster: all of them must be given, and run."""
+    """Return the servers of the primary's cluster. Raises ``UsageError`` unless all are specified and running."""
     if leader is None:
         return frozenset()
     current = {leader.name, *leader.peers}
@@ -246,7 +246,7 @@ def _members(
 
 
 async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
-    """Raise ``InputError`` where a certificate that nats.config names is not on its node."""
+    """Raise ``InputError`` if a certificate that nats.config names is not on its node."""
     for node in nodes:
         for each in node.after.config.certificate_files if node.after.config and not node.is_member else ():
             path = node.shell.data_path(each.path)
@@ -255,7 +255,7 @@ async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
 
 
 async def _look(nodes: Sequence[PlannedNode], access: JoinAccess, observe: Observe) -> Cluster:
-    """Observe the cluster of the primary."""
+    """Return a snapshot of the primary's cluster."""
     request = Request(
         directories=tuple(replace(each.shell.place, name=each.name) for each in nodes if each.is_member),
         servers=(server_address(f"nats://{nodes[0].client}", "--creds"),),
@@ -268,7 +268,7 @@ async def _look(nodes: Sequence[PlannedNode], access: JoinAccess, observe: Obser
 
 
 def _must_be_healthy(cluster: Cluster, replaced: Sequence[str]) -> None:
-    """Raise ``InputError`` where a restart, or the removal of the ``replaced`` nodes, would lose streams."""
+    """Raise ``InputError`` if a restart, or the removal of the ``replaced`` nodes, would lose streams."""
     prediction = Prediction(cluster)
     for name, streams in prediction.unassigned.items():
         raise InputError(
@@ -276,7 +276,7 @@ def _must_be_healthy(cluster: Cluster, replaced: Sequence[str]) -> None:
             "`symphony-doctor run` shows how to keep them (DL001)"
         )
     for lost in prediction.forecast(Operation.REMOVE, replaced).risks:
-        # what is unknown needs a confirmation: an encrypted store never tells
+        # a possible loss only needs a confirmation, because an encrypted store can never exclude it
         if not isinstance(lost, PossibleLoss):
             raise InputError(
                 f"{lost.node} has the only copy of {len(lost.streams)} streams. Start it again and add replicas before "
@@ -285,7 +285,7 @@ def _must_be_healthy(cluster: Cluster, replaced: Sequence[str]) -> None:
 
 
 async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: Sequence[StreamRecord]) -> None:
-    """Raise ``InputError`` where not every stream of the primary can be made known to a new cluster."""
+    """Raise ``InputError`` unless a new cluster can take over every stream of the primary."""
     numbered = [each.name for each in streams if each.is_file and each.config.get("first_seq", 0) > 1 and each.messages]
     if numbered and _FORGETS_NUMBERED.match(state.version):
         raise InputError(
@@ -319,7 +319,7 @@ async def on_disk(node: PlannedNode) -> set[tuple[str, str]]:
 async def _held(node: PlannedNode, streams: Iterable[StreamRecord], *, inherits: bool) -> int:
     """Count the streams on the disk of a joining node. Raises ``InputError`` for data of the primary's identity.
 
-    A node that ``inherits`` the name of a lost one may have no data of the cluster at all.
+    A node that ``inherits`` the name of a lost one must not have any data of the cluster.
     """
     held = await on_disk(node)
     known = {each.key for each in streams}

@@ -1,7 +1,7 @@
-"""The record of a join on the disk of the machine that runs it: what was there, what was replaced, how far it came.
+"""The record of a join, stored on the doctor's machine: the original state, the replaced files and the progress.
 
-It is written before each step, so that the same command continues an interrupted join, or puts the files back. It holds
-names, paths, stream configurations and public keys, and no secret.
+It is written before each step, so that the same command continues an interrupted join, or undoes it. It contains names,
+paths, stream configurations and public keys, but no secret.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ from symphony_doctor.sources.files.reading import read_file
 
 FOLDER = "joins"
 VERSION = 2
-"""Records of version 1 do not name it. Their join created each stream again, and can still be continued or undone."""
+"""Records without a version are of version 1.
+
+Their join recreated each stream, and can still be continued or undone.
+"""
 
 _MOST = 512 * 1024 * 1024
 
@@ -55,9 +58,9 @@ REVERSIBLE = frozenset(
 
 
 class Kept(Struct, frozen=True):
-    """A file or directory of a node that was replaced, and where it is kept; ``node`` counts from 0, the primary.
+    """The backup ``kept`` of a replaced ``path``. ``node`` is the node's index, with 0 for the primary.
 
-    What did not exist before has ``is_new``. Only records of version 1 have ``is_sealed``, for the directory of a
+    With ``is_new``, the path did not exist before. Only records of version 1 have ``is_sealed``, for the directory of a
     stream that was to be restored from a backup.
     """
 
@@ -95,15 +98,15 @@ class JoinRecord(Struct):
     refilled: tuple[tuple[str, str], ...] = ()
     """mirrors in memory that need no backup"""
     is_held: bool = False
-    """the carried streams do not work yet"""
+    """the streams in ``carried`` are frozen or not yet restored"""
     digests: dict[str, str] | None = None
-    """of the files that describe the primary's streams and consumers, from before it reported ``streams``"""
+    """the digests of the primary's meta.inf files, taken before it reported ``streams``"""
     version: int = 1
     lost: list[str] = field(default_factory=list)
     """a sentence for each loss that was seen so far"""
 
     def is_noted(self, node: int, path: str) -> bool:
-        """Tell whether it is known how a path of a node was before the join."""
+        """Tell whether the record already has the original state of a node's path."""
         return any((each.node, each.path) == (node, path) for each in self.kept)
 
 
@@ -119,7 +122,7 @@ class RecordFile:
         return self.folder / f"backups-{record.mark}"
 
     def backup(self, record: JoinRecord, stream: StreamRecord) -> Path:
-        """Return the backup of a stream. One that is created again has another."""
+        """Return the path of a stream's backup. A recreated stream gets a different path."""
         return self.backups(record) / hashlib.sha256("/".join((*stream.key, stream.created)).encode()).hexdigest()[:32]
 
     def remove_backups(self, record: JoinRecord) -> None:
@@ -127,7 +130,7 @@ class RecordFile:
         shutil.rmtree(self.backups(record), ignore_errors=True)
 
     def load(self) -> JoinRecord | None:
-        """Return the record, ``None`` where there is none."""
+        """Read the record; ``None`` if it does not exist."""
         found = read_file(self.path, _MOST)
         if isinstance(found, Missing):
             if found.is_absence:
@@ -135,10 +138,10 @@ class RecordFile:
             raise InputError(f"cannot read the join record: {found.why}")
         try:
             stored = msgspec.json.decode(found.value, type=dict)
-            # some records of version 1 have one name there, or an empty text
+            # some records of version 1 have a single name or an empty string in this field
             if isinstance(name := stored.get("replaced"), str):
                 stored["replaced"] = [name] if name else []
-            # earlier records have names without accounts there
+            # earlier records have names without accounts in this field
             names = stored.get("confirmed")
             if isinstance(names, list) and all(isinstance(each, str) for each in names):
                 record = msgspec.convert({**stored, "confirmed": ()}, JoinRecord)
@@ -170,13 +173,13 @@ class RecordFile:
 
 
 def _unambiguous(names: Collection[str], streams: Collection[StreamRecord]) -> tuple[tuple[str, str], ...]:
-    """Return the streams with these names that only one account has. Of the others it is unknown which was meant."""
+    """Return account and name for each of ``names`` that only one account uses. Ambiguous names are dropped."""
     counts = Counter(each.name for each in streams)
     return tuple(each.key for each in streams if each.name in names and counts[each.name] == 1)
 
 
 def unfinished(record: JoinRecord | None, places: Iterable[str]) -> bool:
-    """Tell whether a join of these nodes is to be continued. Raises ``UsageError`` for one of other nodes."""
+    """Tell whether an interrupted join of these nodes exists. Raises ``UsageError`` if it has other nodes."""
     if record is None or record.phase in {Phase.COMPLETE, Phase.CONFIGURED_ONLY}:
         return False
     given = tuple(places)

@@ -27,18 +27,18 @@ _PATIENCE: Final = 30.0
 """Seconds in which the meta leader learns how much room the new nodes have."""
 
 _RETRY: Final = 90.0
-"""Seconds in which a stream tries again to reach an origin whose account was loaded after its own."""
+"""Seconds within which a stream reconnects to an origin whose account was loaded later."""
 
 _ANSWER: Final = 10.0
 _REPORT: Final = 10.0
 """Seconds between two lines of progress."""
 
 ReadRoom = Callable[[], Awaitable[Room]]
-"""Looks at the cluster as it is now."""
+"""A function that returns the current room of the cluster."""
 
 
 def without_room(room: Room, streams: Iterable[StreamRecord], replicas: int) -> dict[tuple[str, str], str]:
-    """Return the streams that cannot get so many replicas, each with what it needs. Symphony's own come first."""
+    """Return the streams without room for ``replicas``, each with the reason. System buckets get room first."""
     ordered = sorted(streams, key=lambda each: each.name not in SYSTEM_BUCKETS)
     found = {
         each.key: "The stream is newer than the check for room" for each in ordered if each.key not in room.streams
@@ -52,13 +52,13 @@ def without_room(room: Room, streams: Iterable[StreamRecord], replicas: int) -> 
 
 
 def recorded(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[StreamCopy, ...]:
-    """Return what must be left of streams after their servers restarted, or after a node was replaced."""
+    """Return the ledger's copies of those streams that must survive a restart or the replacement of a node."""
     found = []
     for each in streams:
         is_carried = each.key in record.carried
         if each.key not in record.confirmed and (each.is_file or is_carried or record.grows):
             copy = each.as_copy()
-            # a restored stream is a new one to its server
+            # a restored stream has a new creation time
             consumers = tuple(replace(it, created="") for it in copy.consumers)
             found.append(replace(copy, created="", consumers=consumers) if is_carried else copy)
     return tuple(found)
@@ -73,7 +73,7 @@ async def compare_with_earlier(ledger: Ledger, record: Record, replicas: Mapping
 
 
 def ledger_of(client: Client, system: Client, servers: int, tell: Tell) -> Ledger:
-    """Return the ledger of an account. What is gone was deleted by a client: the cluster knows all streams."""
+    """Return the ledger of an account. It attributes deletions to clients, since the cluster knows all streams."""
     return Ledger(
         Connection(client, _ANSWER),
         Servers(Connection(system, _ANSWER, _ANSWER), servers),
@@ -89,7 +89,7 @@ async def present(client: Client, streams: Sequence[StreamRecord]) -> list[str]:
 
 
 class Replication:
-    """Scales the streams of a cluster. ``limited`` are those that keep too few replicas, by the reason."""
+    """The scaling of all streams in a join. ``limited`` are the streams left with too few replicas, by reason."""
 
     def __init__(self, site: Site, room: ReadRoom) -> None:
         self._site = site
@@ -99,11 +99,11 @@ class Replication:
         self.limited: dict[str, list[str]] = {}
 
     async def run(self, system: Client) -> list[str]:
-        """Return a sentence for each difference that is left."""
+        """Scale all streams, and return a sentence for each remaining difference."""
         site = self._site
         found = await self._scale_all(system)
         if self._failed:
-            # a server of 2.10 sometimes takes no part in any stream after its start
+            # a 2.10 server sometimes joins no stream's Raft group after its start
             late = {name for each in await site.streams(system) for name in each.late}
             for node in site.others:
                 if node.name in late and not node.is_member and await site.may_restart(system, node):
@@ -153,7 +153,7 @@ class Replication:
         return [*found, *vanished(site.record, {each.key for each in now})]
 
     async def _scale(self, ledger: Ledger, stream: str, replicas: dict[str, int], wanted: int) -> str:
-        """Scale a stream and note the ``replicas`` that it is configured with; return why they are too few."""
+        """Scale a stream, and store its resulting count in ``replicas``. Return the reason for a shortfall, or ""."""
         async with self._turns:
             try:
                 await scaling.scale(ledger.account, stream, max(wanted, replicas[stream]), patience=_PATIENCE)
@@ -169,7 +169,7 @@ class Replication:
 
 
 def vanished(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:
-    """Name the recorded streams that no server has."""
+    """Return a sentence for each recorded file stream that no server has."""
     return [
         f"account {each.account}: stream {each.name} is missing, unless a client deleted it"
         for each in record.streams
@@ -178,7 +178,7 @@ def vanished(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:
 
 
 class _Progress:
-    """Tells every ten seconds how many streams are done, and how long the others will take."""
+    """A progress report every ten seconds, with the number of finished streams and the estimated time left."""
 
     def __init__(self, total: int, tell: Tell) -> None:
         self._total = total

@@ -1,4 +1,4 @@
-"""The nodes of a join: their services, their servers, the users of their accounts, and the record of what was done."""
+"""The operations that a join and its undo share: on services, servers, accounts and the record."""
 
 from __future__ import annotations
 
@@ -45,27 +45,27 @@ _POLL: Final = 0.5
 _ANSWERS: Final = 60.0
 _LOAD: Final = 0.05
 _LOADED_BYTES: Final = 20e6
-"""Seconds for each stream, and bytes a second, of the slowest start that is waited for."""
+"""The slowest start that the timeout allows for: seconds for each stream, and bytes a second."""
 
 _RESTART: Final = 45.0
 _AT_ONCE: Final = 8
-"""Accounts that are worked on at the same time."""
+"""The number of accounts that are processed concurrently."""
 
 _LOGIN: Final = 24 * 3600.0
-"""Seconds: a server closes the connection of a user that expires, and large streams take hours to get replicas."""
+"""Lifetime in seconds of a temporary user. Servers disconnect expired users, and large streams take hours to scale."""
 
 _PART: Final = 256
 """Streams that are recorded, changed and compared together."""
 
 Tell = Callable[[str], None]
 Work = Callable[[Client, Sequence[StreamRecord]], Awaitable[None]]
-"""What is done with some streams of an account, as one of its users"""
+"""A function that processes some streams of an account, with a client of that account."""
 
 Skipped = Callable[[Sequence[StreamRecord]], None]
 
 
 class JoinFailed(DoctorError):  # noqa: N818 - named by what it is
-    """The join stopped; the message says at what, and where the data is. The same command continues it."""
+    """The join stopped. The message names the failed step and where the data is. The same command continues it."""
 
     exit_code = 1
 
@@ -96,9 +96,10 @@ async def find_endpoint(client: str, access: JoinAccess) -> tuple[Endpoint, str]
 
 
 class Site:
-    """What the steps of a join and of its undo work with. ``nodes`` begin with the primary.
+    """The nodes, the record and the credentials of a join or its undo. ``nodes`` begin with the primary.
 
-    ``confirmed`` are the names that confirm a loss which shows only now: a join that continues has no plan.
+    ``confirmed`` are the names with which the user confirms losses found during the join. A resumed join has no plan in
+    which to confirm them.
     """
 
     def __init__(
@@ -135,7 +136,10 @@ class Site:
 
     @property
     def access(self) -> JoinAccess:
-        """Return the credentials; only a join that writes files and nothing else has none."""
+        """Return the credentials.
+
+        Raises ``JoinFailed`` without any, which is normal only if the join just writes files.
+        """
         if self._access is None:
             raise JoinFailed("system-account credentials are missing")
         return self._access
@@ -156,19 +160,19 @@ class Site:
         self.save()
 
     async def note(self, at: int, path: str, kept: str) -> None:
-        """Record what is about to be replaced; how it was before the first attempt counts."""
+        """Record a path and its backup before it is replaced. A repeated attempt keeps the first entry."""
         if not self.record.is_noted(at, path):
             is_new = not await self.nodes[at].shell.exists(path)
             self.record.kept.append(Kept(at, path, kept, is_new))
             self.save()
 
     def kept(self, path: str) -> str:
-        """Return where something is kept: in a folder beside it, which no search for stores looks into."""
+        """Return the backup path for ``path``: in a sibling folder, which the search for unused stores skips."""
         folder, _, name = path.rpartition("/")
         return f"{folder}/before-join-{self.record.mark}/{name}"
 
     def kept_storage(self, node: NodeFiles) -> str:
-        """Return where the storage of a node is kept: on the same disk."""
+        """Return the backup path for a node's storage, which is on the same disk."""
         return f"{node.store}/before-join-{self.record.mark}/storage"
 
     # --- services ----------------------------------------------------------------------------------------------------
@@ -190,7 +194,7 @@ class Site:
             self._runs[node.name] = runs
 
     async def restart(self, nodes: Sequence[PlannedNode], why: str) -> None:
-        """Restart nodes whose server does not do its part: on a busy machine, routes can miss subscriptions."""
+        """Restart nodes and report ``why``. This helps if routes have missed subscriptions, as on a busy machine."""
         self.tell(f"Restarting {', '.join(each.name for each in nodes)}, because {why}")
         await self.stop(nodes)
         await self.start(nodes)
@@ -254,7 +258,7 @@ class Site:
             await asyncio.sleep(_POLL)
 
     async def may_restart(self, system: Client, node: PlannedNode) -> bool:
-        """Tell whether a node is known to hold nothing in memory that only it has."""
+        """Tell whether a node is known to have no only copy in memory."""
         if await read_state(system, node.name) is None:
             return self.record.grows or self.record.phase is Phase.PREPARED
         own = await self.streams(system, (node.name,))
@@ -285,16 +289,16 @@ class Site:
     # --- accounts ----------------------------------------------------------------------------------------------------
 
     async def blocked_accounts(self, system: Client, streams: Sequence[StreamRecord]) -> dict[str, str]:
-        """Return the accounts with data of which there is no user, and why none can be made."""
+        """Return the accounts that have data but allow no login, each with the reason."""
         accounts = dict.fromkeys(each.account for each in with_own_data(streams))
         return {each: why for each in accounts if (why := await self.logins.obstacle(system, each))}
 
     async def _account_files(self, account: str) -> list[bytes]:
-        """Read the JWT of an account on each node: one that does not run can have the newest."""
+        """Read an account's JWT file on each node, because a stopped node can have the newest."""
         return [await each.shell.read(f"{each.before.accounts}/{account}.jwt") or b"" for each in self.nodes]
 
     async def enter_accounts(self) -> None:
-        """Log in to every account once, before anything stops. Raises ``JoinFailed`` where a server refuses."""
+        """Test the login to every account before anything stops. Raises ``JoinFailed`` if a server refuses it."""
         async with self.system() as system:
             servers = len(self.record.members) or 1
             state = await self.state(system)
@@ -319,9 +323,9 @@ class Site:
         *,
         skipped: Skipped | None = None,
     ) -> None:
-        """Do work in each account that owns some of the streams, as a user of that account.
+        """Run ``work`` on the streams of each account, logged in as a user of that account.
 
-        An account without credentials is an error, unless its streams may be ``skipped``.
+        An account without credentials is an error, unless ``skipped`` is set. Then that gets its streams.
         """
         by_account: dict[str, list[StreamRecord]] = {}
         for each in streams:
@@ -364,7 +368,7 @@ class Site:
     async def carry_out(self, system: Client, cluster: str, servers: int) -> None:
         """Hold and back up the recorded streams in memory, before their servers stop.
 
-        Raises ``JoinFailed`` if something would be lost that was not confirmed.
+        Raises ``JoinFailed`` for a loss that the user has not confirmed.
         """
         state, streams = await self.state(system), self.record.streams
         for loss in restart_losses(streams, state, cluster):
@@ -387,7 +391,7 @@ class Site:
             await self.in_accounts(system, carried, work, servers)
 
     async def bring_back(self, system: Client, servers: int) -> None:
-        """Let the streams work again that ``carry_out`` has held."""
+        """Restore or unfreeze the streams that ``carry_out`` has held."""
         keys = set(self.record.carried)
         # a mirror needs its origin
         carried = sorted((each for each in self.record.streams if each.key in keys), key=lambda each: each.is_mirror)
@@ -406,7 +410,7 @@ class Site:
 
 
 def with_own_data(streams: Sequence[StreamRecord]) -> list[StreamRecord]:
-    """Return all streams but the mirrors in memory that fill up again from their origins."""
+    """Return all streams except the mirrors in memory that their origins refill."""
     return [*(each for each in streams if each.is_file), *volatile(streams)]
 
 

@@ -1,6 +1,6 @@
 """Reads the streams of a stopped instance from its disk, and writes the first state of the meta group to a node.
 
-Clients create and change streams until the server stops, so only the disk is complete. An encrypted disk shows just
+Clients create and change streams until the server stops, so only the disk is complete. An encrypted disk shows only
 whether a stream or a consumer changed since the server last reported it.
 """
 
@@ -24,7 +24,7 @@ from symphony_doctor.remedies.node_shell import NodeShell
 
 _SECONDS: Final = 600.0
 _NOT_CONFIG: Final = frozenset({"Created", "Name"})
-"""What meta.inf has beside the configuration. Newer servers do not run a stream with unknown fields."""
+"""The fields of meta.inf that are not configuration. Newer servers do not run a stream with unknown fields."""
 
 _OF_THE_SERVER: Final = frozenset({"_nats.ver", "_nats.level"})
 """Metadata that a server adds to its responses, and does not store."""
@@ -78,7 +78,7 @@ def as_stopped(
             if stream is None or stream.created != created:
                 stream = StreamRecord(account, name, config, 0, 0, 0, created=created)
             stream = replace(stream, config=config)
-        # the server did not load the others: their accounts are gone
+        # the server did not load the other streams, because their accounts are gone
         if stream is not None and stream.is_file and path in metafiles:
             found.append(replace(stream, consumers=tuple(_consumers(stream, names, changed, metafiles))))
     return tuple(found)
@@ -113,7 +113,7 @@ def _decoded(path: str, content: bytes) -> tuple[str, dict[str, Any]]:
 
 
 def assets(streams: Iterable[StreamRecord], carried: Collection[tuple[str, str]]) -> Iterator[StreamAssets]:
-    """Yield what the meta group assigns. A stream in memory starts empty; a carried one gets a placeholder."""
+    """Yield the streams that the meta group assigns. A memory stream starts empty, or as a placeholder if backed up."""
     now = datetime.now(UTC).isoformat()
     for each in streams:
         if each.key in carried:
@@ -134,10 +134,10 @@ def _stored(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 async def write_state(shell: NodeShell, folder: str, files: Mapping[str, bytes], kept: str) -> None:
-    """Let ``folder``, the ``_js_`` of a store, hold only the state of a meta group. What it held is kept.
+    """Replace ``folder``, the ``_js_`` of a store, with a meta group's state. The old one moves to ``kept``.
 
-    New directories get the owner of the nearest one that exists: the server does not run as root. Where root owns that
-    one and its group may write, the server writes as a member of the group.
+    New directories get the owner of the nearest existing one, because the server does not run as root. If root owns
+    that one and its group may write, the new ones are group-writable too.
     """
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as archive:
@@ -153,7 +153,7 @@ async def write_state(shell: NodeShell, folder: str, files: Mapping[str, bytes],
         'sync -f -- "$p" 2>/dev/null || :; if [ -e "$1" ]; then k=$2; while [ -e "$k" ]; do k="$k-again"; done; '
         'mkdir -p -- "${k%/*}"; mv -- "$1" "$k"; fi; mv -- "$p" "$1"'
     )
-    # without the last file, the input has ended early
+    # if the last file is missing, the input ended early
     last = f"{GROUP}/{[*files][-1]}"
     await shell.run(script, folder, kept, last, what=f"write {folder}", data=packed.getvalue(), seconds=_SECONDS)
 

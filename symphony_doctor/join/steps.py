@@ -3,7 +3,7 @@
 A clustered server deletes the streams that its meta group does not know: 30 s after its first route, or when a leader
 sends it a snapshot. So the meta group gets its first state while all nodes are stopped, and that state assigns every
 stream and consumer to the primary. The primary's cluster block is written last. From then on the nodes may start in any
-order and at any time, also without this program.
+order and at any time, even without this program.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ _LOOKS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""
 
 _SAMPLE: Final = 16
-"""Streams that are asked for, to see that the servers use the first state: clients can have deleted some."""
+"""Streams queried to verify that the servers use the first state. Several, because clients may have deleted some."""
 
 
 class Join:
-    """Carries out the steps of one join. Each is complete before the next is recorded, and can be repeated."""
+    """The steps of one join. Each can be repeated, and is complete before the next is recorded."""
 
     def __init__(self, site: Site, room: ReadRoom) -> None:
         self.site = site
@@ -48,7 +48,7 @@ class Join:
         self.replication = Replication(site, room)
 
     async def run(self) -> None:
-        """Take all steps that are left. What is lost or differs is in the record."""
+        """Run all remaining steps. Losses and differences are added to the record."""
         await self.connect()
         site = self.site
         async with site.system() as system:
@@ -65,10 +65,10 @@ class Join:
         site.complete(Phase.COMPLETE)
 
     async def connect(self) -> None:
-        """Take the steps that are left until all nodes run as one cluster with all streams."""
+        """Run the remaining steps up to the point where all nodes form one cluster with all streams."""
         record, config = self.record, self.site.primary.before.config
         if record.phase is Phase.PREPARED and (config is None or config.cluster is None):
-            # the primary can have run as a single instance since
+            # the primary may have run standalone since then
             record.phase = Phase.SAVED
         elif record.phase is Phase.PREPARED:
             await self._write(0, self.site.primary)
@@ -109,14 +109,14 @@ class Join:
             await self._write(at, node)
 
     async def _keep_streams(self, node: PlannedNode) -> None:
-        """Move aside what clients created on a node since an earlier attempt: the new state does not have it."""
+        """Move aside the streams that clients created on a node since an earlier attempt. The new state lacks them."""
         if await read_metafiles(node.shell, node.after.store, is_running=False):
             kept = f"{await _unused(node, self.site.kept_storage(node.after))}/jetstream"
             await node.shell.move_aside(f"{node.after.store}/jetstream", kept)
             self.site.tell(f"{node.name}: its streams are kept in {kept}")
 
     async def _take_back_earlier_release(self) -> None:
-        """Give the primary all its streams again if the record has version 1: a server can have deleted them."""
+        """Restore the primary's streams for a record of version 1, whose join may have let a server delete them."""
         site, sealed = self.site, [each for each in self.record.kept if each.is_sealed]
         if sealed or self.record.phase is Phase.ALONE:
             await site.stop((site.primary,))
@@ -153,11 +153,11 @@ class Join:
         """Record the streams of the primary, and back up those in memory."""
         site, record, primary = self.site, self.record, self.site.primary
         async with site.system() as system:
-            # after an interruption they are held, or only in their backups
+            # after an interruption, memory streams are frozen or exist only in their backups
             await site.bring_back(system, 1)
             before = digests(await read_metafiles(primary.shell, primary.before.store, is_running=True))
             found = {each.key: each for each in await site.streams(system, (site.server_name,))}
-            # what was in memory before an interruption is created again
+            # memory streams that an interruption has lost stay in the record, to be recreated
             ended = [each for each in record.streams if not each.is_file and each.key not in found and record.saved]
             record.streams = tuple(_on(primary.name, each) for each in (*found.values(), *ended))
             record.digests = None
@@ -178,7 +178,7 @@ class Join:
         site.complete(Phase.SAVED)
 
     async def _start_cluster(self) -> None:
-        """Start all nodes, and see that their meta group knows the streams."""
+        """Start all nodes, and verify that their meta group knows the streams."""
         site = self.site
         await site.start((site.primary,))
         async with site.system() as system:
@@ -201,7 +201,7 @@ class Join:
         site.complete(Phase.ADOPTED)
 
     async def _open(self) -> None:
-        """See that all nodes run, and restore the streams in memory."""
+        """Ensure that all nodes run, and restore the memory streams."""
         site = self.site
         await site.start(site.nodes)
         async with site.system() as system:
@@ -220,7 +220,7 @@ class Join:
     # --- new nodes of a cluster --------------------------------------------------------------------------------------
 
     async def _grow(self) -> None:
-        """Start the new nodes of a cluster that runs, one after the other."""
+        """Start the new nodes of a running cluster, one after the other."""
         site = self.site
         new = [each for each in site.others if not each.is_member]
         await self._configure()
@@ -238,14 +238,14 @@ class Join:
         if self.record.phase is Phase.RECORDED:
             await self._save_storage()
         await self._configure()
-        # of these a server would delete its copy, perhaps when it is to have one
+        # omit streams with one replica: a server would delete its copy, possibly just when it is assigned one
         single = [each for each in self.record.streams if each.is_file and each.config.get("num_replicas") == 1]
         paths = "".join(f"{each.account}/streams/{each.name}\0" for each in single).encode()
         source = f"{self.site.primary.before.store}/jetstream"
         for node in self.site.others:
             path = f"{node.after.store}/jetstream"
             if await node.shell.exists(path):
-                continue  # a copy has this name when it is complete
+                continue  # only a complete copy gets this name
             self.site.tell(f"Copying the storage of {self.site.primary.name} to {node.name}")
             part = f"{path}.part"
             await node.shell.run('rm -rf -- "$1" && mkdir -p -- "$1"', part, what=f"write {part}")
@@ -267,7 +267,7 @@ class Join:
             self.site.complete(Phase.CONFIGURED)
 
     async def write_files(self) -> None:
-        """Write the configuration of all nodes. What is replaced is kept."""
+        """Write the configuration of all nodes, with backups of the replaced files."""
         for at, node in enumerate(self.site.nodes):
             if not node.is_member:
                 await self._take_over_accounts(at, node)
@@ -283,7 +283,7 @@ class Join:
     async def _take_over_accounts(self, at: int, node: PlannedNode) -> None:
         """Move accounts and storage of another identity aside, and give the node the accounts of the primary."""
         found = {path: self.site.kept(path) for path in (node.before.accounts, node.after.accounts)}
-        # a store can be a disk of its own
+        # a store can be a separate disk
         found |= {
             f"{it.store}/jetstream": f"{self.site.kept_storage(it)}/jetstream" for it in (node.before, node.after)
         }
@@ -312,6 +312,6 @@ async def _create_again(client: Client, streams: Iterable[StreamRecord]) -> None
 
 
 def _on(server: str, stream: StreamRecord) -> StreamRecord:
-    """Return a stream under the name that its server gets."""
+    """Return a stream's record with ``server`` as the only holder and leader of the stream and its consumers."""
     consumers = tuple(replace(each, leader=server, copies={server: each.acknowledged}) for each in stream.consumers)
     return replace(stream, leader=server, copies={server: stream.last}, consumers=consumers)

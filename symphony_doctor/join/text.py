@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from symphony_doctor.join.plan import JoinPlan
 
 _FAST: Final = 200 * 1024 * 1024
-"""Bytes a second that a disk copies at least, for an estimate."""
+"""The slowest expected disk copy in bytes a second, for the time estimate."""
 
 _STREAMS_A_SECOND: Final = 200
-"""Streams that are copied and loaded in a second at least."""
+"""The slowest expected rate of copying and loading streams."""
 
 _RESTART: Final = 10
 """Seconds for the stop and the start of the primary."""
@@ -29,7 +29,7 @@ _NAMED: Final = 3
 
 
 def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
-    """Yield the plan for people, at most 80 columns wide but for paths."""
+    """Yield the lines of the plan for display. Only paths exceed 80 columns."""
     first, others = plan.nodes[0], plan.nodes[1:]
     names = ", ".join(each.name for each in others if not each.is_member)
     what = "gets more nodes" if plan.grows else "gets new nodes for lost ones" if plan.inherits else "becomes a cluster"
@@ -111,7 +111,7 @@ def loss_lines(losses: Iterable[NamedLoss]) -> Iterator[str]:
 
 
 def some(names: Sequence[str]) -> str:
-    """Return the first names, and how many more there are."""
+    """Return the first three names and the number of the others, as text."""
     return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
 
 

@@ -1,4 +1,4 @@
-"""Takes a join back: the primary runs as before with all that is new, or a cluster gives up nodes without data."""
+"""The undo of a join: the primary becomes standalone again with all new data, or a cluster drops empty nodes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _MOVED: Final = 60.0
 
 
 async def losses_of_undo(site: Site) -> list[NamedLoss]:
-    """Return what is lost when the streams move to the primary, and it restarts as a single instance."""
+    """Return the losses of moving the streams to the primary and restarting it standalone."""
     if not await site.is_up():
         return []
     async with site.system() as system:
@@ -67,7 +67,7 @@ async def _served(site: Site, system: Client) -> tuple[StreamRecord, ...]:
 
 
 async def stop_unused_nodes(site: Site) -> bool:
-    """Stop the other nodes if the primary's disk and the backups have all data; tell whether they do."""
+    """Stop the other nodes if the primary's disk and the backups have all data. Return true if they have."""
     if site.record.phase in {Phase.ADOPTED, Phase.STARTED, Phase.REPLICATED, Phase.COMPLETE}:
         return False
     if site.record.phase is Phase.PREPARED:
@@ -91,7 +91,7 @@ async def _on_other_disks(site: Site) -> set[str]:
 
 
 async def withdraw(site: Site, room: ReadRoom) -> None:
-    """Move all streams to the primary, so that it can run by itself with all that is new, and stop the others."""
+    """Move all streams to the primary, so that it can run standalone with the current data, and stop the others."""
     for _ in range(_ROUNDS):
         await site.start(site.nodes)
         async with site.system() as system:
@@ -115,7 +115,7 @@ async def withdraw(site: Site, room: ReadRoom) -> None:
 
 
 async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
-    """Leave one replica of each stream with data, on the primary, and record the streams."""
+    """Scale each stream with data to one replica on the primary, and record the streams."""
     name, count = site.primary.name, len(site.nodes)
     every = await site.streams(system)
     for account, why in (await site.blocked_accounts(system, every)).items():
@@ -175,7 +175,7 @@ def _holders(stream: StreamRecord) -> set[str]:
 
 
 async def _follow_stream(client: Client, stream: StreamRecord) -> None:
-    """Let consumers that name several replicas have those of their stream: a single instance does not load them."""
+    """Reset explicit replica counts of a stream's consumers, because a standalone server does not load those."""
     for each in stream.consumers:
         if each.is_durable and each.config.get("num_replicas", 0) > 1:
             body = {"stream_name": stream.name, "config": {**each.config, "num_replicas": 0}}
@@ -188,7 +188,7 @@ async def _must_agree(ledger: Ledger, record: Record, single: Iterable[str]) -> 
 
 
 async def release(site: Site) -> None:
-    """Stop new nodes of a cluster that has no data on them yet, and remove them from its meta group."""
+    """Stop the new nodes of a cluster and remove them from its meta group. Fails if they already hold streams."""
     new = [each for each in site.others if not each.is_member]
     async with site.system() as system:
         leader = await site.leader(system)
@@ -205,7 +205,7 @@ async def release(site: Site) -> None:
 
 
 async def stop_clustered_primary(site: Site) -> None:
-    """Stop the primary unless it has run as before all the time, and give it back what a cluster deleted."""
+    """Stop the primary if it may have run clustered, and restore the streams that a cluster deleted."""
     record, primary = site.record, site.primary
     if await site.is_up():
         async with site.system() as system:
@@ -219,7 +219,7 @@ async def stop_clustered_primary(site: Site) -> None:
 
 
 async def leave(site: Site) -> None:
-    """Complete an undo on the primary alone: bring back what was in memory, compare, and remove temporary keys."""
+    """Complete an undo on the primary: restore the memory streams, compare them, and remove temporary keys."""
     record = site.record
     async with site.system() as system:
         # without a quorum, the JetStream API does not respond

@@ -1,10 +1,10 @@
-"""The one way to change the number of replicas of a stream, safe under load and safe to interrupt.
+"""The only implementation of changing a stream's replica count. It is safe under load and safe to interrupt.
 
     await scale(Connection(client), "ORDERS", 3)
 
 ``client`` is a user of the stream's account that may publish to ``subjects("ORDERS")``. The call returns when all
-replicas are current. Call it again after an interruption, and it goes on; with nothing to do it sends one request.
-Streams can be scaled concurrently, ``AT_ONCE`` at a time. Compare them with the ledger afterwards.
+replicas are current. After an interruption, call it again to continue; with nothing to do it sends one request. Streams
+can be scaled concurrently, ``AT_ONCE`` at a time. Compare them with the ledger afterwards.
 
 Some streams need more than one STREAM.UPDATE. They carry a mark in their metadata until all is done:
 
@@ -15,7 +15,7 @@ Some streams need more than one STREAM.UPDATE. They carry a mark in their metada
   Work queues, and all streams of older servers, get their replicas one at a time.
 - A mirror or a stream with sources can stop following its origin. A change of its leader starts it again.
 
-STREAM.UPDATE resets what it is not given, so the whole configuration is read before each change.
+STREAM.UPDATE resets omitted settings, so the whole configuration is read before each change.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ from symphony_doctor.safety.ledger import followed, settings_changed, upstreams
 from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, obstacle, stages
 
 AT_ONCE: Final = 64
-"""Streams that are scaled at the same time: most of the time goes by in elections. 128 are only a tenth faster."""
+"""Streams that are scaled concurrently. Elections take most of the time; 128 are only a tenth faster."""
 
 SETTLE: Final = 60.0
 """Seconds in which an empty stream must have its replicas."""
 
 _BYTES_PER_SECOND: Final = 2_000_000
 _MESSAGES_PER_SECOND: Final = 2_000
-"""The slowest catch-up that is waited for."""
+"""The slowest catch-up rate that the timeouts allow for."""
 
 _ELECTION: Final = 30.0
 _SILENT: Final = 4.0
-"""Seconds without a message or a heartbeat, which comes every second, after which a stream does not follow."""
+"""Seconds without contact after which a stream has lost its origin. A heartbeat comes every second."""
 
 _RESUME: Final = 12.0
-"""Seconds in which a new leader follows its origins."""
+"""Seconds within which a new leader must reconnect to its origins."""
 
 _IDLE: Final = 2.0
 """Seconds without a new message after which the sources of a stream count as idle."""
@@ -58,7 +58,7 @@ _NOT_READY: Final = frozenset({10004, 10008, 10009, 10118})
 _NO_TIER: Final = 10120
 _NO_CONSUMER: Final = frozenset({10014, 10149})
 _NO_PEERS: Final = frozenset({10005, 10023, 10039})
-"""Errors that also occur while the servers of a new cluster find each other."""
+"""Errors that also occur while a new cluster forms."""
 
 Info = dict[str, Any]
 
@@ -81,19 +81,19 @@ async def scale(
     info: Info | None = None,
     may_skip_sourced: bool = False,
 ) -> None:
-    """Give a stream so many replicas, also those that are configured and on no server.
+    """Scale a stream to ``replicas``, and add configured replicas that no server stores.
 
-    ``patience``: seconds for which "no suitable peers" is retried, as in a cluster that has just started.
-    ``only_on``: the leader, whose copy replaces all others. The caller must know that it has all their messages; the
-    same holds for fewer replicas. ``info`` is a fresh result of ``read_info``.
-    ``may_skip_sourced``: go down to one replica also while messages arrive from sources, of which a few can be skipped.
+    ``patience`` is the seconds for which "no suitable peers" is retried, as in a cluster that has just started.
+    ``only_on`` names the leader, whose copy then replaces all others. The caller must know that it has all their
+    messages, here and when scaling down. ``info`` is a fresh result of ``read_info``. ``may_skip_sourced`` allows
+    scaling to one replica while messages arrive from sources, although a few can be skipped.
 
-    Raises ``RepairRefused`` before any change where there is no safe way, else ``RepairFailed`` or ``RepairUncertain``.
+    Raises ``RepairRefused`` before any change if no way is safe, later ``RepairFailed`` or ``RepairUncertain``.
     """
     info = info or await read_info(account, stream)
     left = mark_of(info["config"])
     if left is not None or is_moving(info):
-        # what an earlier call has begun: the members are not final yet
+        # an earlier call is unfinished, so the peers are not final yet
         with suppress(RepairFailed):
             info = await _settle(account, info, info["config"]["num_replicas"], SETTLE if left else _ELECTION)
     if left is not None and not only_on and replicas >= count_members(info):
@@ -122,22 +122,22 @@ async def scale(
 
 
 async def _resize(account: Requester, info: Info, mark: Mark, lowest: int | None, patience: float) -> None:
-    """Send the updates that reach a mark, through the ``lowest`` number of replicas if there is one."""
+    """Send the updates that reach the target in ``mark``. If ``lowest`` is set, scale down to that first."""
     stream, replicas = info["config"]["name"], mark.replicas
     pins = await _consumers_to_pin(account, info, mark) if (lowest or count_members(info)) == 1 < replicas else []
-    # servers take replicas from consumers with those of their stream, and do not give them back
+    # servers scale consumers down with their stream, but not up again
     lowered = [each["config"] for each in await _consumers(account, stream)] if lowest else []
     has_origins = bool(info["config"].get("mirror") or info["config"].get("sources"))
     between = stages(info["config"], info["state"], _version(info), lowest or count_members(info), replicas)
     is_marked = any((mark_of(info["config"]), lowest, mark.is_held, has_origins, pins, between))
-    # the mark comes before the pins: it is how a later run finds them
+    # set the mark before the pins, because a later run finds them by it
     for number in filter(None, (lowest or (1 if pins else None), *between, replicas)):
         wanted = {**without_mark(info["config"]), "num_replicas": number}
         try:
             for each in pins if number > 1 else ():
                 await _update_consumer(account, stream, pinned(each["config"]))
             answer = await _update(account, with_mark(wanted, mark) if is_marked else wanted, patience)
-            # an account with tiers may have none for a number in between
+            # an account with tiers may have no tier for an intermediate number
             if number in between and error_code(answer) == _NO_TIER:
                 continue
             raise_if_refused(answer)
@@ -157,7 +157,7 @@ async def _resize(account: Requester, info: Info, mark: Mark, lowest: int | None
 
 
 async def read_info(account: Requester, stream: str, seconds: float = _ELECTION) -> Info:
-    """Return STREAM.INFO from the stream's leader, and wait for one. Raises ``RepairFailed``."""
+    """Wait until a stream has a leader, and return its STREAM.INFO. Raises ``RepairFailed``."""
     answer: Info = {}
 
     async def has_answered() -> bool:
@@ -200,7 +200,7 @@ async def list_all(account: Requester, subject: str, key: str) -> list[Info]:
 
 
 async def lead(account: Requester, server: str, stream: str, consumer: str = "") -> bool:
-    """Make a server the leader of a stream or of one of its consumers; tell whether it is."""
+    """Make a server the leader of a stream or of one of its consumers. Return true on success."""
     kind, name = ("CONSUMER", f"{stream}.{consumer}") if consumer else ("STREAM", stream)
     subject = f"$JS.API.{kind}.LEADER.STEPDOWN.{name}"
 
@@ -211,14 +211,14 @@ async def lead(account: Requester, server: str, stream: str, consumer: str = "")
             and leader != server
             and error_code(await account.change(subject, {"placement": {"preferred": server}}))
         ):
-            await account.change(subject, None)  # nats-server 2.10 chooses one by itself
+            await account.change(subject, None)  # nats-server 2.10 rejects a preferred leader
         return leader == server
 
     return await account.until(leads, _ELECTION)
 
 
 async def step_down(account: Requester, stream: str) -> None:
-    """Ask the leader of a stream to hand over. The caller watches whether that helps."""
+    """Request that the leader of a stream steps down. The caller must check the effect."""
     with suppress(RepairUncertain):
         await account.change(f"$JS.API.STREAM.LEADER.STEPDOWN.{stream}", None)
 
@@ -234,7 +234,7 @@ def is_moving(info: Mapping[str, Any]) -> bool:
 
 
 def is_settled(info: Mapping[str, Any], replicas: int) -> bool:
-    """Tell whether the leader reports so many replicas, all of them current."""
+    """Tell whether the leader reports exactly ``replicas`` replicas, all of them current."""
     others = (info.get("cluster") or {}).get("replicas") or ()
     are_current = all(each.get("current") and not each.get("offline") for each in others)
     is_led = "config" in info and bool(_leader(info) or "cluster" not in info)
@@ -262,10 +262,10 @@ async def _check_single_consumers(account: Requester, info: Info) -> None:
 
 
 async def _restart_sources(account: Requester, info: Info) -> Info:
-    """Change the leader of a stream with sources that has just left its single replica, where the version needs it.
+    """Change the leader of a stream with sources after it was scaled up from one replica, if the version needs it.
 
-    The former single server has lost the index names of its sources. It takes them for new ones at the next update,
-    and reads each twice from then on (stream.go, updateWithAdvisory).
+    The server of the single replica has lost the index names of its sources. It treats them as new at the next update,
+    and then reads each twice (stream.go, updateWithAdvisory).
     """
     stream, members = info["config"]["name"], count_members(info)
     if not info["config"].get("sources") or is_staged(_version(info)) or members == 1:
@@ -280,7 +280,7 @@ async def _restart_sources(account: Requester, info: Info) -> Info:
 
 
 async def _check_sources_idle(account: Requester, info: Info) -> None:
-    """Refuse to end the Raft group of a stream that its sources feed: it never reads again what was only proposed."""
+    """Refuse to scale a stream to one replica while its sources send: uncommitted messages would be skipped."""
     stream = info["config"]["name"]
 
     async def has_grown() -> bool:
@@ -293,13 +293,13 @@ async def _check_sources_idle(account: Requester, info: Info) -> None:
 
 
 async def _consumers(account: Requester, stream: str) -> list[Info]:
-    """Return the consumers of clients; servers make and place those of mirrors by themselves."""
+    """Return the consumers of clients, without the internal ones that servers create for mirrors."""
     every = await list_all(account, f"$JS.API.CONSUMER.LIST.{stream}", "consumers")
     return [each for each in every if not each["config"].get("direct")]
 
 
 async def _consumers_to_pin(account: Requester, info: Info, mark: Mark) -> list[Info]:
-    """Return the consumers that would get replicas together with their stream, where that is not safe."""
+    """Return the consumers that must keep one replica while their stream is scaled up."""
     stream = info["config"]["name"]
     if not needs_pins(_version(info)) or info["config"].get("retention") == "workqueue":
         return []
@@ -330,7 +330,7 @@ async def _update_consumer(account: Requester, stream: str, config: Info) -> Non
 
 
 async def _scale_consumers(account: Requester, info: Info, mark: Mark) -> None:
-    """Give pinned consumers their replicas, and all those of a held stream as many as it has."""
+    """Scale the pinned consumers up. On a held stream, give every consumer the stream's replica count."""
     stream, replicas = info["config"]["name"], info["config"]["num_replicas"]
     for each in await _consumers(account, stream):
         config = unpinned(each["config"])
@@ -347,7 +347,7 @@ async def _settle_consumers(account: Requester, info: Info) -> None:
 
     def expected(consumer: Info) -> int:
         config = consumer["config"]
-        # a consumer without a durable name may have one replica, whatever its stream has
+        # a consumer without a durable name may have one replica, regardless of its stream
         return int(config.get("num_replicas") or (replicas if config.get("durable_name") else count_members(consumer)))
 
     async def have_settled() -> bool:

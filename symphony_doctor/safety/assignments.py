@@ -1,4 +1,4 @@
-"""The peers and streams that the meta group knows, and the streams on disk that it does not know."""
+"""The meta group's peers and stream assignments, and the streams on disk that have no assignment."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ class Assignments:
 
     @cached_property
     def assignments(self) -> Mapping[StreamKey, Assignment] | None:
-        """Streams that a meta group knows: by its newest state on any disk, and by the servers that answer.
+        """The stream assignments, from the newest meta group state on any disk and from the servers that respond.
 
-        Nodes of several identities have a meta group each. ``None`` where nothing is known.
+        Nodes with different identities have separate meta groups, and all are included. ``None`` if unknown.
         """
         newest: dict[str, MetaStore] = {}
         for node in self._cluster.nodes:
@@ -58,7 +58,7 @@ class Assignments:
 
     @cached_property
     def _all_begin_anew(self) -> bool:
-        """Tell whether no store that was read has a meta group: the next start makes a new one."""
+        """Tell whether no store that was read has a meta group, so that the next start creates a new one."""
         metas = [meta_store(node) for node in self._cluster.nodes]
         return any(isinstance(node.store, Seen) for node in self._cluster.nodes) and all(
             isinstance(meta, Missing) and meta.is_absence for meta in metas
@@ -66,7 +66,7 @@ class Assignments:
 
     @cached_property
     def is_complete(self) -> bool:
-        """Tell whether every stream of the meta group is known: a disk that is behind the leader does not tell."""
+        """Tell whether all assignments are known. A disk that may be behind the leader is not enough."""
         if self._all_answer:
             return True
         stores = [
@@ -88,7 +88,7 @@ class Assignments:
 
     @cached_property
     def unassigned(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """Streams on the disk of each node that no meta group ever knew: deleted at the next start with a leader."""
+        """The streams on each node's disk that were never assigned. The next start with a leader deletes them."""
         # a key without a name stands for the streams of an account that were not read in time
         keys = {node.name: (key for key in self._unassigned_on(node) if key.name) for node in self._cluster.nodes}
         found = {name: tuple(sorted(each, key=astuple)) for name, each in keys.items()}
@@ -104,11 +104,11 @@ class Assignments:
 
     @cached_property
     def node_names(self) -> frozenset[str]:
-        """The names of the nodes: what is asked about can be a peer id as well."""
+        """The names of the nodes, to distinguish them from peer ids in arguments."""
         return frozenset(node.name for node in self._cluster.nodes)
 
     def peer_name(self, peer: str) -> str:
-        """Return the server name of a peer, as a meta leader knows it or as the other names suggest, else its id."""
+        """Return the server name of a peer id, from the meta group or guessed from other names; else the id."""
         replicas = (
             replica
             for node in self._cluster.nodes
@@ -120,11 +120,11 @@ class Assignments:
         return told.name if told is not None else name_of_peer(peer, self._by_server_name) or peer
 
     def peer(self, name: str) -> str:
-        """Return the peer id of a node; a name that is not a node's or a former peer's counts as an id."""
+        """Return the peer id of a node or a former peer. Any other name is treated as a peer id."""
         node = self._cluster.node(name)
         if node is not None:
             return peer_id(node.peer_name)
-        # a server that restarted without its peers knows their ids alone
+        # a server that restarted without its peers knows only their ids
         metas = (meta.value for each in self._cluster.nodes if isinstance(meta := meta_store(each), Seen))
         return peer_id(name) if any(peer_id(name) in meta.peers for meta in metas) else name
 
@@ -134,7 +134,7 @@ class Assignments:
 
     @cached_property
     def _has_leader(self) -> bool:
-        """Tell whether a leader is followed: one whose peers are gone stays the leader for some seconds."""
+        """Tell whether the meta group has a leader and a quorum. A leader outlasts its quorum by some seconds."""
         quorum = quorum_of(self._cluster)
         up = [node for node in self._cluster.nodes if node.name in quorum.members and not node.is_down]
         metas = (node.jetstream.value.meta for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
@@ -156,7 +156,7 @@ class Assignments:
             names = (state.leader, *(replica.name for replica in state.replicas if replica.has_name))
             peers = {*map(peer_id, filter(None, names)), *(replica.peer for replica in state.replicas if replica.peer)}
             if not stream.by_leader:
-                peers |= set(map(self.peer, stream.listed_by))  # a server leaves itself out
+                peers |= set(map(self.peer, stream.listed_by))  # a server omits itself from the list
             found[StreamKey(stream.account, stream.name)] = Assignment(
                 stream.account,
                 stream.name,
@@ -178,12 +178,12 @@ class Assignments:
         known = self.assignments
         meta = meta_store(node)
         if known is None:
-            return  # the state of the meta group cannot be read: unknown, not a loss
+            return  # the state of the meta group is unreadable: unknown, not a loss
         if node.name in self._new_meta_groups:
             yield from held_streams(node)
             return
         if is_settled:
-            # a server names no Raft group for a stream of one replica, whether it is assigned or not: the disks tell
+            # servers report no Raft group for a stream with one replica, assigned or not, so only the disks can decide
             keys = (
                 StreamKey(each.account, each.config.name)
                 for each in served
@@ -198,7 +198,7 @@ class Assignments:
                 pass
             elif meta.value.assignments is None and not self.is_complete:
                 return
-            # what this node knew and the newest state does not was deleted on purpose while the node was down
+            # a stream in this node's state but not in the newest one was deleted on purpose while the node was down
             before = {StreamKey(each.account, each.stream) for each in meta.value.assignments or ()}
         elif not meta.is_absence:
             return
@@ -209,9 +209,9 @@ class Assignments:
         )
 
     def _unloaded_on(self, node: Node) -> frozenset[StreamKey]:
-        """Return the streams on a disk whose account has none on any server: one that became known after the start.
+        """Return the streams on a disk whose account has no stream on any server, as when its JWT arrived late.
 
-        The server loads them at its next start. Of other accounts a stream may have been deleted a moment ago.
+        The server loads them at its next start. In other accounts, an unloaded stream may just have been deleted.
         """
         if not self._disks_tell:
             return frozenset()
@@ -233,7 +233,7 @@ class Assignments:
 
     @cached_property
     def _known_accounts(self) -> frozenset[str] | None:
-        """Accounts that any node knows; ``None`` where this cannot be said of every node whose files were read."""
+        """The accounts that any node has; ``None`` if they are unknown on a node whose files were read."""
         found: set[str] = set()
         for node in self._cluster.nodes:
             if node.directory is None and isinstance(node.accounts, Missing):
@@ -254,7 +254,7 @@ class Assignments:
         return found if len(found) >= self._cluster.majority else frozenset()
 
     def _is_settled(self, node: Node) -> bool:
-        """Tell whether a server follows the meta leader: while it recovers, no stream has its group yet."""
+        """Tell whether a server is healthy and has a meta leader. During recovery no stream has a Raft group yet."""
         return (
             isinstance(node.jetstream, Seen)
             and node.jetstream.value.meta is not None

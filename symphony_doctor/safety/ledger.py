@@ -3,9 +3,9 @@
 ``remedies.ledger`` sends the requests. A ``Record`` is stored with ``msgspec.to_builtins`` and read with
 ``msgspec.convert``.
 
-Clients go on writing, and servers respond at different moments, so the counts of two replicas need not be equal. Two
-numbers of a copy only grow: its last sequence, and how many messages it has removed. A follower is whole if both lie
-between what its leader reported earlier and what it reported later.
+Clients keep writing and servers respond at different moments, so the counts of two replicas need not be equal. Two
+numbers of a copy only grow: its last sequence, and how many messages it has removed. A follower is complete if both lie
+between its leader's earlier and later values.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from msgspec import Struct
 from symphony_doctor.model.scaling_mark import unpinned, without_mark
 
 _FOLLOWED: Final = 10.0
-"""Seconds of silence after which a server itself takes an origin for stalled (stream.go, sourceHealthCheckInterval)."""
+"""Seconds without contact after which a server considers an origin stalled (stream.go, sourceHealthCheckInterval)."""
 
 _FOLLOWS: Final = 3.0
-"""Seconds of silence that are accepted after a change: an origin sends a heartbeat every second."""
+"""Seconds without contact that are accepted after a change. An origin sends a heartbeat every second."""
 
 _NANOSECONDS: Final = 1e9
 _EXPIRING: Final = ("max_age", "allow_msg_ttl", "allow_rollup_hdrs", "allow_msg_schedules", "mirror")
@@ -32,18 +32,21 @@ _LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
 
 
 class Position(Struct, frozen=True):
-    """A place in a stream, by the sequence of the stream and by that of a consumer."""
+    """A consumer's position, as a stream sequence and a consumer sequence."""
 
     stream: int
     consumer: int
 
     def is_before(self, other: Position) -> bool:
-        """Tell whether both are lower: only a leader skips what a filter excludes, and a new consumer counts anew."""
+        """Tell whether both sequences are lower.
+
+        One is not enough: only a leader skips filtered messages, and a recreated consumer counts from zero.
+        """
         return self.stream < other.stream and self.consumer < other.consumer
 
 
 class ConsumerCopy(Struct, frozen=True):
-    """A durable consumer as one server reports it. ``members`` are the servers that have it, by the same server."""
+    """A durable consumer as one server reports it. ``members`` are the servers with a replica, in that report."""
 
     name: str
     config: dict[str, Any]
@@ -55,7 +58,7 @@ class ConsumerCopy(Struct, frozen=True):
 
 
 class StreamCopy(Struct, frozen=True):
-    """A stream as one server reports it. ``silent`` are the seconds since it heard from each origin, -1 for never."""
+    """A stream as one server reports it. ``silent`` has the seconds since contact with each origin, -1 for never."""
 
     name: str
     config: dict[str, Any]
@@ -85,7 +88,7 @@ class Record(Struct, frozen=True):
 class Reading(Struct, frozen=True):
     """Copies by stream and server at about one moment.
 
-    ``has_followers`` is false where only leaders were asked. ``absent`` are the streams that are known not to exist.
+    ``has_followers`` is false if only leaders were queried. ``absent`` are the streams that are known not to exist.
     """
 
     copies: dict[str, dict[str, StreamCopy]]
@@ -93,7 +96,7 @@ class Reading(Struct, frozen=True):
     has_followers: bool = True
 
     def leader(self, stream: str) -> StreamCopy | None:
-        """Return the copy of the only server that calls itself the leader."""
+        """Return the leader's copy; ``None`` unless exactly one server reports itself as the leader."""
         found = [copy for server, copy in self.copies.get(stream, {}).items() if copy.leader == server]
         return found[0] if len(found) == 1 else None
 
@@ -111,9 +114,9 @@ class Kind(StrEnum):
 
 
 class Difference(Struct, frozen=True):
-    """Something that is not as recorded, or not known to be. ``server`` has the copy that lacks something.
+    """A difference from the record, or a failure to compare. ``server`` has the incomplete copy.
 
-    ``stream`` is empty where it concerns the whole account.
+    ``stream`` is empty if the difference concerns the whole account.
     """
 
     kind: Kind
@@ -122,11 +125,11 @@ class Difference(Struct, frozen=True):
     server: str = ""
     consumer: str = ""
     leader_lacks: bool = False
-    """the copy that lacks something is a leader's"""
+    """the incomplete copy is the leader's"""
 
 
 def stream_copy(info: Mapping[str, Any], consumers: Iterable[Mapping[str, Any]], server: str = "") -> StreamCopy:
-    """Read STREAM.INFO or a stream of JSZ. ``server`` is the one that responded; it leads where there is no cluster."""
+    """Convert STREAM.INFO or a stream of JSZ. ``server`` sent it, and counts as the leader if standalone."""
     state = info["state"]
     leader, members = _group(info, server)
     return StreamCopy(
@@ -144,7 +147,7 @@ def stream_copy(info: Mapping[str, Any], consumers: Iterable[Mapping[str, Any]],
 
 
 def is_durable(config: Mapping[str, Any]) -> bool:
-    """Tell whether a consumer stays without a client. Servers make those of mirrors and sources by themselves."""
+    """Tell whether a consumer is durable, and not an internal one of a mirror or a source."""
     is_internal = config.get("direct") or config.get("sourcing")
     return bool(config.get("durable_name")) and not is_internal
 
@@ -166,7 +169,7 @@ def _group(info: Mapping[str, Any], server: str) -> tuple[str, tuple[str, ...]]:
 
 
 def upstreams(info: Mapping[str, Any]) -> dict[str, float]:
-    """Return the seconds since a stream heard from each of its origins, -1 for never."""
+    """Return the seconds since a stream's last contact with each of its origins, -1 for never."""
     found = {}
     for each in [info["mirror"]] if info.get("mirror") else info.get("sources") or ():
         parts = (each["name"], each.get("external"), each.get("filter_subject"), each.get("subject_transforms"))
@@ -176,7 +179,7 @@ def upstreams(info: Mapping[str, Any]) -> dict[str, float]:
 
 
 def followed(info: Mapping[str, Any]) -> list[str]:
-    """Return the origins that a stream follows."""
+    """Return the origins that a stream had recent contact with."""
     return [key for key, seconds in upstreams(info).items() if 0 <= seconds <= _FOLLOWED]
 
 
@@ -219,7 +222,7 @@ def newly_full(record: Record, full: Iterable[str]) -> list[Difference]:
 
 
 def settings_changed(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
-    """Return the keys in which two configurations differ, but for defaults and the server's own metadata."""
+    """Return the keys in which two configurations differ, ignoring defaults and the server's metadata."""
     one, other = _plain(before), _plain(after)
     return sorted(key for key in {*one, *other} if one.get(key) != other.get(key))
 
@@ -233,11 +236,11 @@ def _plain(value: Any) -> Any:  # noqa: ANN401 - any JSON
 def compare(
     record: Record, earlier: Reading, later: Reading, replicas: Mapping[str, int], *, allows_deletion: bool
 ) -> list[Difference]:
-    """Return what differs from the record, or between the replicas.
+    """Return the differences from the record, and those between the replicas.
 
-    ``later`` was begun after ``earlier`` was complete, or is the same. ``replicas`` are the numbers that the plan
-    named, by stream. With ``allows_deletion``, a stream or a consumer that is gone or new was deleted by a client: the
-    change itself cannot do that.
+    ``later`` began after ``earlier`` was complete, or is the same reading. ``replicas`` are the planned replica counts
+    by stream. With ``allows_deletion``, a missing or recreated stream or consumer is attributed to a client, because
+    the change cannot delete any.
     """
     found: list[Difference] = []
     for before in record.streams:
@@ -259,7 +262,7 @@ def compare(
 
 
 def _is_new(before: StreamCopy | ConsumerCopy, now: StreamCopy | ConsumerCopy) -> bool:
-    """Tell whether it was created again. A server and the meta group note slightly different times."""
+    """Tell whether a stream or consumer was recreated. A server's and the meta group's times differ slightly."""
     if not (before.created and now.created):
         return False
     return (datetime.fromisoformat(now.created) - datetime.fromisoformat(before.created)).total_seconds() > 1
@@ -283,7 +286,7 @@ def _may_remove(config: Mapping[str, Any]) -> bool:
 
 
 def _messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
-    # a stream that began again can have passed its former last sequence
+    # a stream that restarted empty can already have passed its former last sequence
     began_again = bool(before.messages and now.messages) and now.first < before.first and not now.config.get("mirror")
     if now.last < before.last or began_again or (now.removed > before.removed and not _may_remove(before.config)):
         text = f"stream {now.name} had {_contents(before)}, but has {_contents(now)} on {now.leader}"
@@ -374,8 +377,8 @@ def _progress(copy: ConsumerCopy) -> str:
 def original_holder(before: StreamCopy, differences: Iterable[Difference]) -> str:
     """Return the server whose copy may replace all others; empty if a person has to decide.
 
-    That is the one from which all others were made during the change, as long as it lacks nothing. Counts cannot show
-    that of older copies: each may have messages of its own.
+    That is the server that had the only replica before the change, if it lacks nothing. With several older copies,
+    counts are not enough: each may have messages that the others lack.
     """
     own = [each for each in differences if each.stream == before.name]
     is_doubtful = any(each.server == before.leader or each.kind is Kind.UNKNOWN for each in own)

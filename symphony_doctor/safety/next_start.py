@@ -48,7 +48,7 @@ def cannot_start(node: Node) -> bool:
 
 
 def missing_certificates(node: Node) -> tuple[str, ...]:
-    """Return certificate files that nats.config names and that are not in the directory of the node."""
+    """Return the certificate files in the node's directory that nats.config names but that do not exist."""
     directory = node.nats_config.where.rpartition("/")[0]
     entries = node.certificates.value if isinstance(node.certificates, Seen) else ()
     return tuple(
@@ -78,8 +78,8 @@ class SeparatingSetting(Struct, frozen=True):
 def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, ...]:
     """Return the changes that were made after the server loaded nats.config and that separate the node.
 
-    A change that is in the files of all nodes is one of the whole cluster, and not among them. The names of a cluster
-    and its servers must never change: streams that exist could not be scaled any more (nats-server, PR 7418).
+    Changes in the files of all nodes are omitted, because they apply to the whole cluster. The exceptions are the
+    cluster name and the server names: after they change, existing streams cannot be scaled (nats-server, PR 7418).
     """
     config, server = node.nats_config, node.server
     if cluster.size == 1 or not node.is_up or not isinstance(config, Seen) or not isinstance(server, Seen):
@@ -93,7 +93,7 @@ def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting
     others = [each for each in cluster.nodes if each is not node]
     for each in others:
         if isinstance(each.server, Seen):
-            # where the servers differ already, the file may hold the repair
+            # if the servers already differ, the change in the file may be the repair
             used = dict(_running(each.server.value))
             running = {key: value for key, value in running.items() if key == SERVER_NAME or used.get(key) == value}
     files = [dict(_written(each.nats_config.value)) for each in others if isinstance(each.nats_config, Seen)]
@@ -101,7 +101,7 @@ def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting
 
 
 def _is_provisional(cluster: Cluster, node: Node, server: Server) -> bool:
-    """Tell whether a server must get another name: it has its id for one, or that of another node."""
+    """Tell whether a server needs a new name, because its name is its id or another node's name."""
     return server.server_name == server.server_id or any(
         each.server_name.value == server.server_name
         for each in cluster.nodes
@@ -134,7 +134,7 @@ def _running(server: Server) -> Iterator[tuple[str, str]]:
 
 
 def _written(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
-    """Yield the settings whose value the file has; one that is missing or unknown is not among them."""
+    """Yield the settings that nats.config sets, with their values. Missing and unknown ones are omitted."""
     if config.server_name is not None:
         yield SERVER_NAME, config.server_name
     if config.cluster is not None:

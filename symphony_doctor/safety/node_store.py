@@ -13,10 +13,10 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.next_start import configured_system_account
 
 _CLUSTERED: Final = 2
-"""Nodes from which on there is a meta group."""
+"""The smallest number of nodes that has a meta group."""
 
 _SEVERAL: Final = 2
-"""Streams that are missed at once where a store was replaced."""
+"""The least number of missing streams that indicates a replaced store."""
 
 YOUNG: Final = 15.0
 """Seconds after which a new stream has its leader, and its directories on all nodes."""
@@ -30,9 +30,9 @@ class StreamKey(Struct, frozen=True, order=True, gc=False):
 
 
 def held_streams(node: Node) -> frozenset[StreamKey]:
-    """Return the streams on the disk of a node: by their directories, else by its server.
+    """Return the streams on the disk of a node, from their directories or else from its server.
 
-    Where nats.config names another store than the one that its server uses, the directories are not its own.
+    The directories are ignored if the server uses another store than the one in nats.config.
     """
     if isinstance(node.stream_directories, Seen) and store_change(node) is None and not is_elsewhere(node):
         return stream_directories(node)
@@ -57,8 +57,8 @@ def unused_stores(node: Node) -> tuple[UnusedStore, ...]:
 def is_elsewhere(node: Node) -> bool:
     """Tell whether a running server has none of the streams that the store of its nats.config holds.
 
-    A server loads at its start whatever its store holds of accounts that it knows. So it started with another
-    directory: a relative path counts from where the server works, and a volume may have been replaced.
+    At its start, a server loads all stored streams of known accounts. So this one started with another directory: a
+    relative path depends on the working directory, and a volume may have been replaced.
     """
     if not isinstance(node.jetstream, Seen) or not isinstance(node.accounts, Seen) or node.jetstream.lacking:
         return False
@@ -79,7 +79,7 @@ def tells_streams(node: Node) -> bool:
 
 
 def will_be_clustered(node: Node, cluster: Cluster) -> bool:
-    """Tell whether the next start of a node makes it a member of a meta group: by its nats.config, else as it runs."""
+    """Tell whether a node will be in a meta group after its next start, from nats.config or else its server."""
     if isinstance(node.nats_config, Seen) and node.nats_config.value.lacking("cluster.routes") is None:
         block = node.nats_config.value.cluster
         return block is not None and bool(block.routes)
@@ -89,10 +89,10 @@ def will_be_clustered(node: Node, cluster: Cluster) -> bool:
 
 
 def store_change(node: Node) -> tuple[str, str] | None:
-    """Return the store that a running server uses and the one that its nats.config names, where they differ.
+    """Return the store in use and the store in nats.config, if they differ; else ``None``.
 
-    Where no server answers it is the store with streams beside an empty one. A relative path, on either side, is
-    compared by its end: the server's working directory is unknown.
+    For a stopped server, an unused store counts as the one in use if the configured store is empty. A relative path is
+    compared as a suffix, because the server's working directory is unknown.
     """
     if not isinstance(node.nats_config, Seen):
         return None
@@ -113,7 +113,7 @@ def store_change(node: Node) -> tuple[str, str] | None:
 
 
 def _replaced(node: Node, used: str) -> tuple[str, str] | None:
-    """Tell whether another directory took the place of the one that a running server uses: by a link or a mount."""
+    """Return the former and the current store, if a link or a mount replaced the store of a running server."""
     if isinstance(node.store, Missing) or isinstance(node.stream_directories, Missing) or node.stream_directories.value:
         return None
     served = {(each.account, each.config.name) for each in node.jetstream.get().streams if each.config.is_file}
@@ -135,7 +135,7 @@ def _stopped_change(node: Node) -> tuple[str, str] | None:
 
 
 def is_no_peer(node: Node) -> bool:
-    """Tell whether the state of the meta group on the disk of a node does not know its server."""
+    """Tell whether a node's server is missing from the peers in the meta group state on its own disk."""
     meta = node.store.value.meta if isinstance(node.store, Seen) else None
     return isinstance(meta, Seen) and bool(meta.value.peers) and peer_id(node.peer_name) not in meta.value.peers
 
@@ -149,13 +149,13 @@ def is_renamed(node: Node) -> bool:
     if configured is None and node.nats_config.value.lacking("server_name") is not None:
         return False
     if configured is None:
-        # without a name it is called by its id, which is a new one at each start
+        # a server without a name uses its id, which changes at each start
         return running == node.server.value.server_id
     return bool(running) and configured.value != running
 
 
 def former_system_account(node: Node) -> str | None:
-    """Return the account whose meta group a node was in, where its next start begins a new one."""
+    """Return a node's former system account, if its next start creates a new meta group under another one."""
     if changes_system_account(node):
         return node.server.get().system_account
     return node.store.value.former_system_account if isinstance(node.store, Seen) else None

@@ -1,4 +1,4 @@
-"""What some nodes alone hold, by name: it is lost when they restart, or when empty nodes replace them."""
+"""The data that only some nodes hold. It is lost when they restart, or when empty nodes replace them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 
 
 class Content(StrEnum):
-    """What is lost."""
+    """The kind of data that is lost."""
 
     STREAM = "stream"
     """the messages of a stream on disk"""
@@ -47,7 +47,7 @@ class OnlyCopy(Struct, frozen=True, order=True):
 
     @property
     def words(self) -> str:
-        """Return what is lost, as the object of a sentence."""
+        """Describe the lost data, as the object of a sentence."""
         return {
             Content.STREAM: f"the messages of stream {self.name}",
             Content.MEMORY_STREAM: f"the messages of memory stream {self.name}",
@@ -66,16 +66,16 @@ class PlacedConsumer(Struct, frozen=True, order=True):
 
 
 def lost_with(cluster: Cluster, operation: Operation, names: Iterable[str]) -> tuple[OnlyCopy | PossibleLoss, ...]:
-    """Return what is lost if nodes are stopped or restarted together, or are removed or replaced by empty ones.
+    """Return the data that is lost if nodes stop or restart together, or are removed or replaced by empty ones.
 
-    What is known comes first, then what cannot be excluded. Only an empty result means that nothing is lost.
-    Faults that make a start delete data are not in it: ``Prediction.forecast`` has those.
+    Certain losses come first, then possible ones. Only an empty result means that nothing is lost. For faults that make
+    a start delete data, see ``Prediction.forecast``.
     """
     return Holdings(cluster).lost_with(operation, names)
 
 
 class Holdings:
-    """Where the streams and the consumers of a cluster are, for several questions about the same cluster."""
+    """The placement of a cluster's streams and consumers, cached for repeated queries."""
 
     def __init__(self, cluster: Cluster, prediction: Prediction | None = None) -> None:
         self._cluster = cluster
@@ -85,7 +85,7 @@ class Holdings:
         self._by_stop: dict[frozenset[str], tuple[OnlyCopy | PossibleLoss, ...]] = {}
 
     def lost_with(self, operation: Operation, names: Iterable[str]) -> tuple[OnlyCopy | PossibleLoss, ...]:
-        """Return the same as the function ``lost_with``."""
+        """Return the data that an operation on some nodes loses; see the function ``lost_with``."""
         every = tuple(dict.fromkeys(names))
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             found = [*self._with_disks(operation, every)]
@@ -96,7 +96,7 @@ class Holdings:
         return _in_order(found)
 
     def lost_in_turn(self, steps: Iterable[tuple[Operation, str]]) -> tuple[OnlyCopy | PossibleLoss, ...]:
-        """Return what is lost from memory when nodes are stopped, started and restarted in this order."""
+        """Return the data in memory that is lost when nodes are stopped, started and restarted in this order."""
         stopped: frozenset[str] = frozenset()
         together: dict[frozenset[str], None] = {}
         for operation, name in steps:
@@ -114,7 +114,7 @@ class Holdings:
             if holders & gone and holders - gone <= self._short(stream, holders - gone, nodes):
                 yield from self._messages(stream, gone, nodes[0].name)
         for key, each in self._logged.items():
-            # of a running node that could not be asked
+            # memory streams of a running node that could not be queried
             is_unlisted = each.storage != "file" and self._cluster.stream(key.account, key.name) is None
             if is_unlisted and each.peers and gone.difference(self._answering).issuperset(each.peers):
                 yield from _assigned(each)
@@ -125,7 +125,7 @@ class Holdings:
             yield from self._unknown(node.name)
 
     def _short(self, stream: Stream, staying: frozenset[str], stopping: list[Node]) -> frozenset[str]:
-        """Return the peers that lack messages of a stream. One sample does not tell them from those of a busy one."""
+        """Return the peers that lack messages of a stream. This needs two samples, since a busy stream always lags."""
         if not staying or isinstance(self._cluster.earlier, Missing):
             return frozenset()
         group = self.sync.group(stream, {each.peer_name for each in stopping})
@@ -134,7 +134,7 @@ class Holdings:
     def _with_disks(self, operation: Operation, names: tuple[str, ...]) -> Iterator[OnlyCopy | PossibleLoss]:
         gone = frozenset(map(self._prediction.peer, names))
         for risk in self._prediction.forecast(operation, names).risks:
-            # what is unknown follows below, together with the consumers
+            # possible losses are yielded below, together with the consumers
             if isinstance(risk, Loss):
                 yield from (OnlyCopy(Content.STREAM, key.account, key.name) for key in risk.streams)
         for key, each in self._logged.items():
@@ -152,8 +152,8 @@ class Holdings:
                 yield from self._by_directories(name, names)
 
     def _messages(self, stream: Stream, gone: frozenset[str], node: str) -> Iterator[OnlyCopy | PossibleLoss]:
-        """Yield what is lost with all copies of a stream."""
-        # a server that runs alone forgets the stream itself
+        """Yield the loss that results if all copies of a stream are gone."""
+        # an empty stream counts only on a standalone server, which also loses its definition
         if stream.state is not None and not stream.state.messages and self._cluster.size > 1:
             return
         if stream.config.mirror is None:
@@ -172,7 +172,7 @@ class Holdings:
         return any(not each.config.is_file and self._holders(each) <= gone for each in self.origins.of(mirror))
 
     def _by_directories(self, name: str, names: tuple[str, ...]) -> Iterator[OnlyCopy]:
-        """Yield the streams on a disk that no other node has: an encrypted store shows their names, too."""
+        """Yield the streams whose directories no other node has. This works for an encrypted store too."""
         node = self._cluster.node(name)
         others = [each for each in self._cluster.nodes if each.name not in names]
         if node is None or not all(isinstance(each.jetstream, Seen) or _is_listed(each) for each in others):
@@ -181,7 +181,7 @@ class Holdings:
         yield from (OnlyCopy(Content.STREAM, key.account, key.name) for key in held_streams(node) - elsewhere)
 
     def _unknown(self, name: str) -> Iterator[PossibleLoss]:
-        """Yield why it is unknown what a node holds: neither its server nor a current meta log lists it all."""
+        """Yield a possible loss if neither a node's server nor a current meta log lists all its data."""
         node = self._cluster.node(name)
         if node is not None and isinstance(node.jetstream, Seen):
             lacking = node.jetstream.lacking or node.jetstream.value.consumers_lacking
@@ -193,7 +193,7 @@ class Holdings:
 
     @cached_property
     def consumers(self) -> tuple[PlacedConsumer, ...]:
-        """Durable consumers that stop with one node: by their servers, else by the log of the meta group."""
+        """The durable consumers with one or two replicas, from their servers or else from the meta group's log."""
         found: dict[tuple[StreamKey, str], PlacedConsumer] = {}
         for key, assignment in self._logged.items():
             for logged in assignment.narrow_consumers:
@@ -203,7 +203,7 @@ class Holdings:
         for node in self._cluster.nodes:
             for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
                 stream = self._cluster.stream(each.account, each.stream) if each.is_durable else None
-                # a server that has just started names no followers, however many there are
+                # a server that has just started reports no followers, even if there are some
                 if stream is None or (each.num_replicas or stream.config.num_replicas) > 2:  # noqa: PLR2004
                     continue
                 key = StreamKey(each.account, each.stream)
@@ -217,7 +217,7 @@ class Holdings:
         return tuple((each, self._holders(each)) for each in self._cluster.streams if not each.config.is_file)
 
     def _holders(self, stream: Stream) -> frozenset[str]:
-        """Return the peers that have a copy; one in memory only counts while its server runs."""
+        """Return the peers that have a copy of a stream. A copy in memory counts only while its server runs."""
         state = stream.state
         peers = {self._peer_ids[name] for name in stream.listed_by | stream.assigned}
         if state is not None:
@@ -261,7 +261,7 @@ def _in_order(found: Iterable[OnlyCopy | PossibleLoss]) -> tuple[OnlyCopy | Poss
 
 
 def _assigned(stream: Assignment) -> Iterator[OnlyCopy]:
-    """Yield what may be lost with a stream that only the meta group knows."""
+    """Yield the loss of a stream that is known only from the meta group's log."""
     if not stream.is_mirror:
         content = Content.STREAM if stream.storage == "file" else Content.MEMORY_STREAM
         yield OnlyCopy(content, stream.account, stream.stream)

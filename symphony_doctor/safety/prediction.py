@@ -1,6 +1,6 @@
-"""What the next start, restart or removal of each node does to the data: a pure function of the ``Cluster``.
+"""The effect of each node's next start, restart or removal on the data. A pure function of the ``Cluster``.
 
-Rules, remedies and repairs ask it before they recommend or take a step. The rules of the servers that it follows:
+Checks, remedies and repairs consult it before they recommend or apply a step. It models this server behavior:
 
 - 30 s after a start with a leader a server deletes every stream that the meta group does not know
   (jetstream_cluster.go, checkForOrphans).
@@ -56,11 +56,11 @@ class Danger(StrEnum):
     RENAME = "other name"
     """the server starts under another name, and deletes its copies"""
     FILES_GONE = "files gone"
-    """it leads streams whose files are gone: after the start a copy without messages may decide"""
+    """the server leads streams whose files are gone; after the start, an empty copy may become the leader"""
     OTHER_HISTORY = "other messages"
-    """it leads streams whose copies differ, or has their only whole copy: after the start another copy may decide"""
+    """the server leads diverged streams, or has their only complete copy; after the start, another copy may lead"""
     SEPARATION = "other cluster"
-    """the server starts with settings with which it leaves the cluster; no stream is lost by that alone"""
+    """the server starts with settings that separate it from the cluster; that alone loses no stream"""
 
 
 class Loss(Struct, frozen=True):
@@ -79,9 +79,9 @@ class PossibleLoss(Struct, frozen=True):
 
 
 class Forecast(Struct, frozen=True):
-    """What a step costs: ``losses``, and evidence that is missing to exclude further ones.
+    """The predicted ``losses`` of a step. ``unknown`` is the evidence that is missing to exclude further ones.
 
-    Decide by ``risks``, which has both: without ``unknown``, empty ``losses`` prove nothing.
+    Use ``risks``, which includes both. Empty ``losses`` prove nothing unless ``unknown`` is empty too.
     """
 
     losses: tuple[Loss, ...] = ()
@@ -99,15 +99,15 @@ class Forecast(Struct, frozen=True):
 
 
 class Prediction(WholeCopies):
-    """The data of a cluster as its next steps will treat it. Each part is computed when it is first asked for."""
+    """A prediction of how steps affect the data of a cluster. Each value is computed on first use."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self._forecasts: dict[tuple[Operation, tuple[str, ...]], Forecast] = {}
 
     def forecast(self, operation: Operation, nodes: Iterable[str]) -> Forecast:
-        """Return what an operation on some nodes, by name or peer id, would cost."""
-        # thousands of findings can have the same step, and a forecast looks at all streams
+        """Return the losses that an operation on some nodes would cause. ``nodes`` are names or peer ids."""
+        # cached: thousands of findings can have the same step, and a forecast reads all streams
         step = (operation, tuple(dict.fromkeys(nodes)))
         if step not in self._forecasts:
             self._forecasts[step] = self._forecast(*step)
@@ -142,9 +142,9 @@ class Prediction(WholeCopies):
         return Forecast(tuple(losses), tuple(unknown))
 
     def obstacle(self, *, needs_quorum: bool, repairs_identity: bool = False) -> str:
-        """Say why nothing may be changed now, as it would fail or reach only a part of the nodes; else return nothing.
+        """Return the reason why a change would now fail or reach only some nodes; an empty string if none.
 
-        ``needs_quorum`` says that streams or peers are changed.
+        Set ``needs_quorum`` for a change of streams or peers.
         """
         differing = "" if repairs_identity else self._differing_identity
         if differing:
@@ -175,10 +175,10 @@ class Prediction(WholeCopies):
         return "preloaded accounts" if len(preloads) > 1 else ""
 
     def affected(self, operation: Operation, names: Iterable[str]) -> tuple[StreamKey, ...]:
-        """Return the streams that a step on some nodes concerns though it loses nothing.
+        """Return the streams that a step on some nodes affects, even if it loses no data.
 
-        One that removes or replaces nodes concerns all streams with a copy there; any other one those that cannot be
-        used without these nodes.
+        A removal or a replacement affects all streams with a copy on these nodes. Any other step affects the streams
+        that are unavailable without them.
         """
         if operation not in {Operation.REMOVE, Operation.REPLACE}:
             return self.last_copies(names)
@@ -213,7 +213,7 @@ class Prediction(WholeCopies):
 
     @cached_property
     def empty_majority(self) -> tuple[str, ...]:
-        """Nodes with empty stores that would be a majority, while others hold data and no leader knows it."""
+        """The nodes with empty stores, if they are a majority while others hold data and there is no meta leader."""
         empty = tuple(node.name for node in self._cluster.nodes if self._is_empty(node))
         if len(empty) < self._cluster.majority or self._has_leader or not self.holders:
             return ()
@@ -238,7 +238,7 @@ class Prediction(WholeCopies):
 
     @cached_property
     def unused(self) -> Mapping[str, tuple[UnusedStore, tuple[StreamKey, ...]]]:
-        """Stores that no server uses, with the streams that are nowhere else, or hold fewer messages there."""
+        """Each node's largest unused store, with its streams that exist nowhere else or only with fewer messages."""
         found: dict[str, tuple[UnusedStore, tuple[StreamKey, ...]]] = {}
         stores = {node.name: (*unused_stores(node), *self._configured_and_unused(node)) for node in self._cluster.nodes}
         if not any(stores.values()):
@@ -264,7 +264,7 @@ class Prediction(WholeCopies):
         return found
 
     def _configured_and_unused(self, node: Node) -> Iterator[UnusedStore]:
-        """Yield the store of nats.config where the running server uses another directory."""
+        """Yield the store in nats.config if the running server uses another directory."""
         if isinstance(node.store, Seen) and is_elsewhere(node):
             streams = sorted(key for key in stream_directories(node) if not self._is_unknown_account(key.account))
             yield UnusedStore(node.store.value.path, tuple(Position(key.account, key.name, -1, 0.0) for key in streams))
@@ -279,7 +279,7 @@ class Prediction(WholeCopies):
             name: tuple(key for key in last if self.peer(name) in self.copies[key] and key not in held)
             for name, held in elsewhere.items()
         }
-        # a node that is known by its address alone may be any peer
+        # a node that is known only by its address may be any peer
         is_certain = all(isinstance(node.server_name, Seen) for node in self._cluster.nodes)
         for node in self._cluster.nodes if is_certain else ():
             if not node.is_up and node.name not in renamed:
@@ -294,7 +294,7 @@ class Prediction(WholeCopies):
         return frozenset(key for node in others if not is_renamed(node) for key in held_streams(node))
 
     def _held_for_another(self, node: Node) -> tuple[StreamKey, ...]:
-        """Return the streams on a disk that are assigned to peers which no node is: the node had such a name."""
+        """Return the streams on a node's disk that are assigned only to stale peers, as after a rename of the node."""
         held = held_streams(node)
         return tuple(
             sorted(
@@ -331,11 +331,11 @@ class Prediction(WholeCopies):
 
     @cached_property
     def is_whole(self) -> bool:
-        """Tell whether every node runs, under its name, and every peer is one of them: no copy is out of reach."""
+        """Tell whether every copy is reachable: all nodes run under their names, and the nodes are the only peers."""
         quorum = quorum_of(self._cluster)
         return (
             self._all_answer
-            # for a moment after an election no server names the peers: a removed one is known by the number alone
+            # just after an election no server lists the peers, so only their number reveals a stale one
             and quorum.size <= len(quorum.members)
             and not quorum.removed
             and not any(node.is_down or is_renamed(node) or is_no_peer(node) for node in self._cluster.nodes)
@@ -343,7 +343,7 @@ class Prediction(WholeCopies):
 
     @cached_property
     def emptied(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """Nodes that are down and lost their disk, with the streams that were there alone: they come back empty."""
+        """The nodes that are down and lost their disk, with the streams that only they had. These come back empty."""
         found: dict[str, list[StreamKey]] = {}
         for key, each in (self.assignments or {}).items():
             nodes = [self._peers[peer] for peer in each.peers if peer in self._peers]
@@ -353,9 +353,9 @@ class Prediction(WholeCopies):
         return {name: tuple(sorted(streams)) for name, streams in found.items()}
 
     def is_restarting(self, name: str, seconds: float) -> bool:
-        """Tell whether a node that is down went down a moment ago, and its disk still has what it had.
+        """Tell whether a node went down less than ``seconds`` ago, and its disk still has streams.
 
-        The meta leader says since when it has not heard the node, and the node's log when it ended.
+        The time comes from the end of the node's log, else from its last contact with the meta leader.
         """
         node = self._cluster.node(name)
         if node is None or not isinstance(node.stream_directories, Seen) or not held_streams(node):
@@ -375,7 +375,7 @@ class Prediction(WholeCopies):
         return max(unreachable, default=0.0) < seconds
 
     def _is_empty(self, node: Node) -> bool:
-        """Tell whether a node will start, or has started, with a store that knows no stream."""
+        """Tell whether a clustered node has a store without streams and without meta group state."""
         if not will_be_clustered(node, self._cluster):
             return False
         meta = meta_store(node)
@@ -383,7 +383,7 @@ class Prediction(WholeCopies):
         return is_new and not held_streams(node)
 
     def _unknown_majority(self, starting: Iterable[str]) -> Iterator[tuple[str, Missing]]:
-        """Yield the nodes whose stores may be empty, where these could outvote the others."""
+        """Yield the starting nodes whose stores may be empty, if empty nodes could be a majority."""
         stores = {node.name: meta_store(node) for node in self._cluster.nodes}
         unknown = {
             name: meta

@@ -14,9 +14,9 @@ For servers that do not run yet, make the room of plain values::
     nodes = [NodeRoom.configured("node1", config, free_disk=free, holds=streams), NodeRoom.configured("node2", ...)]
     room = Room.of(nodes, [AccountRoom.of(token), ...], streams)
 
-Changes are judged in their order. One that fits uses room that later ones lack; one that is refused uses none. So put
-the important streams first. A refusal has a ``Need`` for each obstacle, and the limit that it names is enough for all
-changes of the list. What is unknown refuses a change too, if the answer depends on it: see ``Verdict.is_unknown``.
+Changes are judged in order. One that fits reduces the room for later ones, and a refused one does not. So put the
+important streams first. A refusal has a ``Need`` for each obstacle, with a limit that is enough for all changes of the
+list. An unknown value also refuses a change that depends on it: see ``Verdict.is_unknown``.
 
 The counting is that of nats-server (``selectPeerGroup``, ``checkBytesLimits``, ``wouldExceedLimits``):
 
@@ -66,14 +66,14 @@ _NO_PLACEMENT: Final = "!jetstream"
 
 
 class Change(Struct, frozen=True):
-    """A stream, and the replicas that it shall have. A stream that is not in the room is new, and has no ``nodes``."""
+    """A stream and its wanted replica count. A stream that is not in the room is new, and has no ``nodes``."""
 
     stream: StreamUse
     replicas: int
 
 
 class Shortage(StrEnum):
-    """What a change lacks."""
+    """The kind of resource that a change lacks."""
 
     UNKNOWN = "unknown"
     TIER = "tier"
@@ -102,7 +102,7 @@ class Need(Struct, frozen=True):
 
 
 class Verdict(Struct, frozen=True):
-    """The answer for one change."""
+    """The result of the preflight for one change."""
 
     change: Change
     needs: tuple[Need, ...]
@@ -119,7 +119,7 @@ class Verdict(Struct, frozen=True):
 
     @property
     def reason(self) -> str:
-        """Return all that is needed, without a full stop at the end."""
+        """Return the sentences of all needs, without a full stop at the end."""
         return ". ".join(each.sentence for each in self.needs)
 
 
@@ -131,7 +131,7 @@ def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
 
 
 def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
-    """Return for some streams of a cluster whether there is room for so many replicas, one after the other."""
+    """Return a verdict for each pair of a stream and its wanted replica count, in order."""
     every = tuple(wanted)
     if not every:
         return ()
@@ -149,11 +149,11 @@ class _Measure(StrEnum):
 
 
 _Key: TypeAlias = tuple[str, int | None, bool | None, _Measure]
-"""An account with a tier or a node with ``None``; whether it is about files, if that matters; what is counted."""
+"""A counter's key: account or node, tier (``None`` for a node), file or memory (``None`` for both), and measure."""
 
 
 class _Judge:
-    """Usage before any change, after those that fit so far, and after all that are wanted."""
+    """The usage counters of a preflight: before any change, after the accepted ones, and after all requested ones."""
 
     def __init__(self, room: Room, changes: tuple[Change, ...]) -> None:
         self._room = room
@@ -224,7 +224,7 @@ class _Judge:
             for each in (_Measure.STORED, _Measure.RESERVED)
         )
         least = _with_headroom(stored)
-        # a server places a stream with max_bytes beside the larger of both sums
+        # a server adds a new stream's max_bytes to the larger of the stored and the reserved bytes
         more = reserved - self._before[owner, tier, is_file, _Measure.RESERVED]
         return _rounded_up(max(least, reserved, stored + more if tier is None else 0, 1))
 
@@ -275,7 +275,7 @@ class _Judge:
         return [each for each in self._room.nodes if each.name not in stream.nodes and not _mismatch(stream, each)]
 
     def _place(self, change: Change) -> tuple[list[NodeRoom], list[Need]]:
-        """Return every node that the server may choose for a new replica, and what is lacking if they are too few."""
+        """Return every node that the server may choose for a new replica, and the needs if they are too few."""
         stream = change.stream
         holders = [each for each in self._room.nodes if each.name in stream.nodes]
         needs: list[Need] = []
@@ -348,7 +348,7 @@ class _Judge:
 
 
 def _stream_limits(stream: StreamUse, tier: Tier, who: str) -> Iterator[Need]:
-    """Yield the limits of a tier that one stream exceeds by itself."""
+    """Yield a need for each per-stream limit of a tier that the stream exceeds."""
     most = tier.max_stream_file if stream.is_file else tier.max_stream_memory
     if tier.max_bytes_required and not stream.max_bytes:
         yield Need(Shortage.MAX_BYTES, stream.account, f"{who} requires max_bytes, and the stream has none")
@@ -382,7 +382,7 @@ def _mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
 def _with_unique_tags(
     change: Change, prefix: str, holders: list[NodeRoom], nodes: list[NodeRoom]
 ) -> tuple[list[NodeRoom], Need | None]:
-    """Return the nodes that ``jetstream.unique_tag`` leaves, and a need if they have too few different tags."""
+    """Return the nodes that ``jetstream.unique_tag`` allows, and a need if they have too few different tags."""
     if any(tag.removeprefix("!").startswith(prefix) for tag in change.stream.tags):
         return nodes, None
     unknown = next((each for each in (*holders, *nodes) if each.tags is None), None)

@@ -1,4 +1,4 @@
-"""The room of a cluster: what its nodes and accounts may store, and what its streams use of that.
+"""The capacity of a cluster: the limits of its nodes and accounts, and the usage of its streams.
 
 Sizes are bytes. ``None`` is unknown, and ``UNLIMITED`` is no limit. ``preflight`` explains how to use these values.
 """
@@ -29,7 +29,7 @@ def is_about_room(path: tuple[str, ...]) -> bool:
 
 
 class Space(Struct, frozen=True):
-    """One kind of storage of a server: its limit, what it stores, and the sum of ``max_bytes`` of its streams."""
+    """One kind of storage of a server: its limit, its usage, and the sum of ``max_bytes`` of its streams."""
 
     limit: int | None
     used: int = 0
@@ -39,8 +39,8 @@ class Space(Struct, frozen=True):
 class NodeRoom(Struct, frozen=True, kw_only=True):
     """A server that may get replicas.
 
-    ``is_available`` is false for one that is down or has no JetStream. ``tags`` are in lower case. ``free_disk``,
-    ``cluster``, ``api_level`` and ``version`` count only where they are given. ``max_ha_assets`` is 0 without a limit.
+    ``is_available`` is false for a server that is down or has no JetStream. ``tags`` are in lower case. ``free_disk``,
+    ``cluster``, ``api_level`` and ``version`` are ignored unless set. ``max_ha_assets`` is 0 without a limit.
     """
 
     name: str
@@ -118,7 +118,7 @@ class AccountRoom(Struct, frozen=True):
         return cls(token.subject, name or token.name or token.subject, tiers, is_complete)
 
     def tier(self, replicas: int) -> Tier | None:
-        """Return the limits for streams with so many replicas; ``None`` if there are none."""
+        """Return the limits for streams with this number of replicas; ``None`` if no tier applies."""
         return next((each for each in self.tiers or () if each.replicas in {0, replicas}), None)
 
 
@@ -171,7 +171,7 @@ class Room(Struct, frozen=True):
 
     @classmethod
     def of(cls, nodes: Iterable[NodeRoom], accounts: Iterable[AccountRoom], streams: Iterable[StreamUse]) -> Room:
-        """Return a room of plain values."""
+        """Create a room from plain values."""
         return cls(
             tuple(nodes), {each.key: each for each in accounts}, {(each.account, each.name): each for each in streams}
         )

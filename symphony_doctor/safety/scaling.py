@@ -24,12 +24,12 @@ def version_numbers(version: str) -> tuple[int, ...]:
 
 
 def is_staged(version: str) -> bool:
-    """Tell whether a server version scales a stream first and its consumers later. An empty one is before 2.11."""
+    """Tell whether a server version scales a stream before its consumers. An empty version is before 2.11."""
     return version_numbers(version) >= _STAGED
 
 
 def needs_pins(version: str) -> bool:
-    """Tell whether the consumers of a stream must get their replicas by requests of their own."""
+    """Tell whether a server version needs separate requests to scale the consumers of a stream."""
     return _GUARDED <= version_numbers(version) < _STAGED
 
 
@@ -39,9 +39,9 @@ def needs_hold(config: Mapping[str, Any], version: str) -> bool:
 
 
 def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, had: int, wanted: int) -> list[int]:
-    """Return the numbers of replicas on the way from one to another, without both.
+    """Return the intermediate replica counts for scaling from ``had`` to ``wanted``, without these two.
 
-    Where empty replicas can vote, they must never be a majority: they would elect one of themselves.
+    If empty replicas can vote, they must never be a majority, because they could elect an empty leader.
     """
     if version_numbers(version) >= _GUARDED:
         # the consumers of a work queue cannot be scaled apart from it

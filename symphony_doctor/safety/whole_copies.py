@@ -42,7 +42,7 @@ class WholeCopies(Assignments):
 
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """Replicated streams of which a server has a copy that lost the vote, and will not get the same messages."""
+        """By server, the streams whose copy there has diverged permanently from the copies to keep."""
         found: dict[str, list[StreamKey]] = {}
         servers = {node.name: node.peer_name for node in self._cluster.nodes}
         for vote in self._votes:
@@ -78,7 +78,7 @@ class WholeCopies(Assignments):
         return {node.name: held_streams(node) for node in self._cluster.nodes}
 
     def last_copies(self, names: Iterable[str]) -> tuple[StreamKey, ...]:
-        """Return the streams on disk whose whole copies are all on these nodes; names of nodes or peer ids."""
+        """Return the file streams whose complete copies are all on these nodes. ``names`` may be peer ids."""
         gone = {self.peer(name) for name in names}
         return tuple(sorted(key for key, copies in self.copies.items() if copies and copies <= gone))
 
@@ -97,8 +97,8 @@ class WholeCopies(Assignments):
     def copies(self) -> Mapping[StreamKey, frozenset[str]]:
         """Peers that hold a whole copy of each stream on disk.
 
-        Those are left out that are known to lack it, to be behind, or to miss messages. Mirrors are not in it: they are
-        filled again from their origin.
+        Peers are omitted if they are known to lack the stream, to be behind, or to miss messages. Mirrors are omitted,
+        because their origin refills them.
         """
         lacking = {peer: held_streams(node) for peer, node in self._peers.items() if tells_streams(node)}
         partial = self._partial_copies
@@ -114,7 +114,7 @@ class WholeCopies(Assignments):
             if each.storage == "file" and not each.is_mirror
         }
         for stream in self._cluster.streams:
-            # of a stream of one replica no server names the peers
+            # servers report no peers for a stream with one replica
             key = StreamKey(stream.account, stream.name)
             if key not in found and stream.config.is_file and stream.config.mirror is None and stream.listed_by:
                 found[key] = _peer_set(frozenset(map(self.peer, stream.listed_by)))
@@ -126,7 +126,7 @@ class WholeCopies(Assignments):
 
     @cached_property
     def _partial_copies(self) -> Mapping[StreamKey, frozenset[str]]:
-        """Peers whose copy of a stream misses messages: by the leader's word, by their number, or by the disks."""
+        """The peers whose copy of a stream lacks messages, by the leader's report, the message counts or the disks."""
         found: dict[StreamKey, frozenset[str]] = {}
         for stream in self._cluster.streams:
             leader = stream.state
@@ -134,7 +134,7 @@ class WholeCopies(Assignments):
                 continue
             key = StreamKey(stream.account, stream.name)
             behind = {replica.peer or peer_id(replica.name) for replica in leader.replicas if not replica.current}
-            # messages only grow with the sequence, unless some expire or are taken
+            # the count grows with the sequence, unless messages expire or are consumed
             settings = dict(stream.config.settings)
             is_kept = settings.get("max_age", "0") == "0" and settings.get("retention") in {None, '"limits"', "limits"}
             for name, state in self._states(stream) if is_kept else ():
@@ -165,7 +165,7 @@ class WholeCopies(Assignments):
 
     @cached_property
     def _states_by_server(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
-        """The states by server, account and name: a key for each stream would take as much memory as its state."""
+        """The states by server, account and name. Nested, because a tuple key would double each state's memory."""
         found: dict[str, dict[str, dict[str, StreamState]]] = {}
         for node in self._cluster.nodes:
             if isinstance(node.jetstream, Seen):
@@ -177,7 +177,7 @@ class WholeCopies(Assignments):
 
 @lru_cache(maxsize=256)
 def _peer_set(peers: frozenset[str]) -> frozenset[str]:
-    """Return the same object for equal sets: thousands of streams are on the same few."""
+    """Intern a set of peers, because thousands of streams share the same few sets."""
     return peers
 
 
