@@ -23,7 +23,6 @@ import msgspec
 from msgspec.structs import replace
 
 from symphony_doctor.assemble.addresses import RouteMap, map_routes
-from symphony_doctor.assemble.certificates import with_probes
 from symphony_doctor.assemble.cluster import build_cluster
 from symphony_doctor.assemble.foreign import (
     foreign_answers,
@@ -42,7 +41,7 @@ from symphony_doctor.assemble.members import (
     without_duplicates,
 )
 from symphony_doctor.assemble.merge import merge_nodes
-from symphony_doctor.assemble.node_draft import NodeDraft
+from symphony_doctor.assemble.node_draft import NodeDraft, with_probes
 from symphony_doctor.assemble.reported_settings import with_reported_settings
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.assemble.server_state import unreachable_servers

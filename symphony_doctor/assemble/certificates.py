@@ -9,7 +9,6 @@ TLS, or not to exist, is left out.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -19,30 +18,10 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.server import RouteGreeting
 
-if TYPE_CHECKING:
-    from symphony_doctor.assemble.node_draft import NodeDraft
-    from symphony_doctor.sources.observation import PortProbe
-
-
-def with_probes(members: Iterable[NodeDraft], probes: Iterable[PortProbe]) -> list[NodeDraft]:
-    """Give each node what its WebSocket and UI ports showed."""
-    every = list(probes)
-    completed = []
-    for member in members:
-        found = (*evidence_of(member.node), *(each.found for each in every if _is_of(each, member)))
-        completed.append(replace(member, node=replace(member.node, certificates=Seen(found, ""))))
-    return completed
-
 
 def evidence_of(node: Node) -> tuple[PortCertificate, ...]:
     """Return what was found so far of a node in the making."""
     return node.certificates.value if isinstance(node.certificates, Seen) else ()
-
-
-def _is_of(probe: PortProbe, member: NodeDraft) -> bool:
-    if probe.directory is not None:
-        return probe.directory == member.directory
-    return probe.server_id is not None and probe.server_id == member.server_id
 
 
 def route_tls(node: Node, route_probes: Iterable[Evidence[RouteGreeting]]) -> Evidence[bool]:

@@ -15,6 +15,7 @@ from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.sources.observation import PortProbe
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.observation import NodeFiles
@@ -115,3 +116,19 @@ def logged_name(node: Node | NodeFiles) -> str | None:
         return None
     names = {log.server_name for log in node.log.value if log.server_name}
     return names.pop() if len(names) == 1 else None
+
+
+def with_probes(members: Iterable[NodeDraft], probes: Iterable[PortProbe]) -> list[NodeDraft]:
+    """Give each node what its WebSocket and UI ports showed."""
+    every = list(probes)
+    completed = []
+    for member in members:
+        found = (*evidence_of(member.node), *(each.found for each in every if _is_of(each, member)))
+        completed.append(replace(member, node=replace(member.node, certificates=Seen(found, ""))))
+    return completed
+
+
+def _is_of(probe: PortProbe, member: NodeDraft) -> bool:
+    if probe.directory is not None:
+        return probe.directory == member.directory
+    return probe.server_id is not None and probe.server_id == member.server_id

@@ -10,12 +10,12 @@ from symphony_doctor.lab import control, processes, startup
 from symphony_doctor.lab.service import SUBJECT
 
 if TYPE_CHECKING:
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
 _ANSWERS_WITHIN = 20.0
 
 
-async def start_service(lab: Lab) -> None:
+async def start_service(lab: LabServers) -> None:
     """Start the cluster information service, and wait until it answers."""
     lab.state.helpers.append(startup.start_helper(lab.root, lab.state, "service", str(lab.root)))
     lab.save()
@@ -31,7 +31,7 @@ async def start_service(lab: Lab) -> None:
         await control.until(complaint, within=_ANSWERS_WITHIN)
 
 
-async def stop_ui(lab: Lab) -> None:
+async def stop_ui(lab: LabServers) -> None:
     """Stop what answers on the UI ports, of all nodes."""
     mine = startup.uis(lab.state)
     await processes.stop(mine)

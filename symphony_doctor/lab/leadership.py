@@ -9,12 +9,12 @@ from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.errors import LabError
 
 if TYPE_CHECKING:
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
 _WITHIN = 30.0
 
 
-async def move_meta_leader(lab: Lab, name: str) -> None:
+async def move_meta_leader(lab: LabServers, name: str) -> None:
     """Make a node the meta leader."""
     count = len(lab.urls())
 
@@ -31,7 +31,7 @@ async def move_meta_leader(lab: Lab, name: str) -> None:
         await control.until(complaint, within=_WITHIN, poll=0.1)
 
 
-async def move_leaders(lab: Lab, name: str) -> None:
+async def move_leaders(lab: LabServers, name: str) -> None:
     """Make a node the leader of the meta group and of every replicated stream it holds."""
     await move_meta_leader(lab, name)
     identity = lab.keys.identity
@@ -39,7 +39,7 @@ async def move_leaders(lab: Lab, name: str) -> None:
     await asyncio.gather(*(_move_streams(lab, name, *account) for account in accounts.items()))
 
 
-async def _move_streams(lab: Lab, name: str, key: str, account: str) -> None:
+async def _move_streams(lab: LabServers, name: str, key: str, account: str) -> None:
     async def complaint() -> str | None:
         seen = await control.streams(system, expect=len(lab.urls()))
         elsewhere = [

@@ -11,7 +11,7 @@ from symphony_doctor.lab.errors import LabError
 if TYPE_CHECKING:
     from nats.aio.client import Client
 
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
 _GRACE = 1.0
 _PATIENCE = 12.0
@@ -19,7 +19,7 @@ _ATTEMPTS = 3
 _RECONNECTED_WITHIN = 60.0
 
 
-async def wait_connected(lab: Lab, *names: str, within: float) -> None:
+async def wait_connected(lab: LabServers, *names: str, within: float) -> None:
     """Wait until every mirror is in touch with its origin and has what is there; asked at the named nodes."""
 
     async def complaint() -> str | None:
@@ -30,7 +30,7 @@ async def wait_connected(lab: Lab, *names: str, within: float) -> None:
         await control.until(complaint, within=within)
 
 
-async def reconnect(lab: Lab, *names: str, grace: float = _GRACE) -> None:
+async def reconnect(lab: LabServers, *names: str, grace: float = _GRACE) -> None:
     """Source idle mirrors anew, as Symphony does on a cold start: left alone they take up to 40 s.
 
     Where that does not help they are made again: a new mirror may be placed on another server.
@@ -47,7 +47,7 @@ async def reconnect(lab: Lab, *names: str, grace: float = _GRACE) -> None:
     await wait_connected(lab, *names, within=_RECONNECTED_WITHIN)
 
 
-async def _renew(lab: Lab, *names: str) -> None:
+async def _renew(lab: LabServers, *names: str) -> None:
     async with lab.system_client(*names) as system:
         idle = await _idle(lab, system)
     for account in lab.keys.users:
@@ -62,7 +62,7 @@ async def _recreate(client: Client, stream: str) -> None:
     await buckets.create_streams(client, [answer["config"]])
 
 
-async def _idle(lab: Lab, system: Client) -> list[tuple[str, str]]:
+async def _idle(lab: LabServers, system: Client) -> list[tuple[str, str]]:
     seen = await control.streams(system, expect=len(lab.urls()))
     return sorted(
         (account, name)

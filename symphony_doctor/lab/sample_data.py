@@ -13,8 +13,9 @@ if TYPE_CHECKING:
 
     from nats.aio.client import Client
 
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
+HEALTHY_WITHIN = 45.0
 _LEADER_WITHIN = 45.0
 _STREAMS_WITHIN = 60.0
 _REPLICA_WITHIN = 12.0
@@ -22,7 +23,7 @@ _REPLICA_WITHIN = 12.0
 _MIRRORS_WITHIN = 10.0
 
 
-async def fill(lab: Lab, users: Sequence[str], mirror_replicas: int) -> None:
+async def fill(lab: LabServers, users: Sequence[str], mirror_replicas: int) -> None:
     """Push accounts, create buckets and mirrors, and wait until every replica is current."""
     count = len(lab.state.nodes)
     async with lab.system_client() as system:
@@ -42,7 +43,7 @@ async def fill(lab: Lab, users: Sequence[str], mirror_replicas: int) -> None:
     await _require_files(lab)
 
 
-async def _load_account(lab: Lab, account: str, node: str) -> None:
+async def _load_account(lab: LabServers, account: str, node: str) -> None:
     """Log in, so that a server has the account before its first streams.
 
     A server that loads an account while it creates these can delete their files (nats-server 2.15.1).
@@ -51,7 +52,7 @@ async def _load_account(lab: Lab, account: str, node: str) -> None:
         await client.flush()
 
 
-async def _require_files(lab: Lab) -> None:
+async def _require_files(lab: LabServers) -> None:
     """Wait until each server has written the files of its streams: its health does not tell."""
 
     async def complaint() -> str | None:
@@ -69,7 +70,7 @@ async def _require_files(lab: Lab) -> None:
     await control.until(complaint, within=_REPLICA_WITHIN)
 
 
-async def fill_user(lab: Lab, name: str, mirror_replicas: int) -> None:
+async def fill_user(lab: LabServers, name: str, mirror_replicas: int) -> None:
     """Create what Symphony and extensions keep in a user's account."""
     key = next(account.key for account in lab.keys.users if account.name == name)
     async with lab.client(name) as client:
@@ -82,13 +83,13 @@ async def fill_user(lab: Lab, name: str, mirror_replicas: int) -> None:
         await buckets.create_buckets(client, extensions, lab.replicas)
 
 
-async def wait_healthy(lab: Lab, *, within: float) -> None:
+async def wait_healthy(lab: LabServers, *, within: float = HEALTHY_WITHIN) -> None:
     """Wait until every node answers, one meta leader is agreed on and all is current, mirrors included."""
     await wait_current(lab, within=within)
     await mirrors.reconnect(lab)
 
 
-async def wait_current(lab: Lab, *names: str, within: float = 60.0, stuck: float = math.inf) -> None:
+async def wait_current(lab: LabServers, *names: str, within: float = 60.0, stuck: float = math.inf) -> None:
     """Wait until every node answers the named ones, all agree on a meta leader and are current.
 
     It is given up where nothing changes for ``stuck`` seconds.
@@ -106,13 +107,13 @@ async def wait_current(lab: Lab, *names: str, within: float = 60.0, stuck: float
         await control.until(complaint, within=within, stuck=stuck)
 
 
-async def wait_settled(lab: Lab, names: Sequence[str], *, within: float = 60.0) -> None:
+async def wait_settled(lab: LabServers, names: Sequence[str], *, within: float = 60.0) -> None:
     """Wait until these nodes agree on a meta leader of theirs, and on one for each stream they hold."""
     async with lab.system_client(*names) as system:
         await control.until(lambda: _unsettled(system, frozenset(names)), within=within, poll=0.2)
 
 
-async def wait_leaderless(lab: Lab, name: str, *, within: float = 60.0) -> None:
+async def wait_leaderless(lab: LabServers, name: str, *, within: float = 60.0) -> None:
     """Wait until a node knows of no meta leader."""
 
     async def complaint() -> str | None:
@@ -145,7 +146,7 @@ async def _unsettled(system: Client, names: frozenset[str]) -> str | None:
     return None
 
 
-async def _start_complaint(lab: Lab, system: Client) -> str | None:
+async def _start_complaint(lab: LabServers, system: Client) -> str | None:
     for state in lab.state.nodes:
         startup.check(lab.root, state)
     return await _meta_complaint(system, len(lab.state.nodes))

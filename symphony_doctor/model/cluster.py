@@ -12,7 +12,7 @@ from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
-from symphony_doctor.model.earlier_api import Version1Arguments
+from symphony_doctor.model.earlier_arguments import Version1Arguments
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, OperatorIdentity, Preloaded, Token
 from symphony_doctor.model.instance import Instance

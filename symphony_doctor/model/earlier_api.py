@@ -1,7 +1,4 @@
-"""Adapters for checks and actions that were written for version 1 of the API. Later versions need none.
-
-The classes of the model use this module, so it imports them for annotations alone.
-"""
+"""Adapters for checks and actions that were written for version 1 of the API. Later versions need none."""
 
 from __future__ import annotations
 
@@ -11,30 +8,19 @@ import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from functools import cache, wraps
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
-from msgspec import Struct, StructMeta, structs
+from msgspec import structs
 
+from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
+from symphony_doctor.model.check import Check
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
-
-if TYPE_CHECKING:
-    from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
-    from symphony_doctor.model.check import Check
-    from symphony_doctor.model.cluster import Cluster
-    from symphony_doctor.model.finding import Finding, Gap
+from symphony_doctor.model.earlier_arguments import declared_version
+from symphony_doctor.model.finding import Finding, Gap
 
 T = TypeVar("T")
-S = TypeVar("S", bound=Struct)
 
-_RENAMED: Final = {"Missing": {"why": "detail"}}
-"""Keyword arguments of version 1, and the fields that they set, by class."""
-
-_INSERTED: Final = {
-    "Action": {"repairs_identity"},
-    "Cluster": {"foreign_servers"},
-    "Node": {"lost_clients", "disk_waits", "cpu_throttling", "memory_use", "pod"},
-}
-"""Fields that later versions put between those of version 1, by class. Add new fields at the end instead."""
 
 _LITERAL: Final = r"[\w@%+=:,./ -]"
 """A character that is literal in every shell, quoted or not."""
@@ -44,63 +30,21 @@ _PLACEHOLDER: Final = r"(?<!\$)\{\w*\}|%[sd]"
 _HOLE: Final = "\0"
 
 
-def _declared(namespace: Mapping[str, Any]) -> object:
-    """Return ``API_VERSION`` of a module or of a package above it; ``None`` if none declares it."""
-    name = str(namespace.get("__name__", ""))
-    while "API_VERSION" not in namespace and "." in name:
-        name = name.rpartition(".")[0]
-        namespace = getattr(sys.modules.get(name), "__dict__", {})
-    return namespace.get("API_VERSION")
-
-
 def _namespace(function: Callable[..., object]) -> Mapping[str, Any]:
     return getattr(inspect.unwrap(function), "__globals__", {})
 
 
 def _may_be_version_1(function: Callable[..., object]) -> bool:
     namespace = _namespace(function)
-    return not str(namespace.get("__name__")).startswith("symphony_doctor.") and _declared(namespace) in {1, None}
+    return not str(namespace.get("__name__")).startswith("symphony_doctor.") and declared_version(namespace) in {
+        1,
+        None,
+    }
 
 
 def is_version_1(rule: Check) -> bool:
     """Tell whether the module or the package of a check declares version 1."""
-    return _declared(_namespace(rule.function)) == 1
-
-
-class Version1Arguments(StructMeta):
-    """Metaclass of the structs whose constructor also takes the arguments of version 1."""
-
-    def __call__(cls, *values: Any, **named: Any) -> Any:  # noqa: ANN401, N805 - a metaclass
-        """Create a value. Positional arguments have the order of the version that the caller's module declares."""
-        fields, inserted = cls.__struct_fields__, _INSERTED.get(cls.__name__)
-        is_ambiguous = inserted is not None and not inserted.isdisjoint(fields[: len(values)])
-        if inserted and is_ambiguous and _declared(sys._getframe(1).f_globals) == 1:  # noqa: SLF001 - the caller
-            order = [each for each in fields if each not in inserted][: len(values)]
-            return super().__call__(**dict(zip(order, values, strict=True)), **named)
-        return super().__call__(*values, **(_renamed(cls, named) if named else named))
-
-    @property
-    def __signature__(cls) -> inspect.Signature:  # noqa: N805 - a metaclass
-        """Return the signature: the fields, followed by the keywords of version 1."""
-        own: inspect.Signature = vars(StructMeta)["__signature__"].__get__(cls)
-        earlier = (
-            own.parameters[field].replace(name=name, kind=inspect.Parameter.KEYWORD_ONLY)
-            for name, field in _RENAMED.get(cls.__name__, {}).items()
-        )
-        return own.replace(parameters=(*own.parameters.values(), *earlier))
-
-
-def _renamed(kind: type, named: dict[str, Any]) -> dict[str, Any]:
-    names = _RENAMED.get(kind.__name__, {}) if isinstance(kind, Version1Arguments) else {}
-    return {names.get(name, name): value for name, value in named.items()}
-
-
-def replace(struct: S, /, **changes: object) -> S:
-    """Return a copy of a struct with some fields changed. Accepts the field names of version 1 too."""
-    if "why" in changes and "why" in _RENAMED.get(type(struct).__name__, {}):
-        # clear the fields that would be added to the sentence in ``why``
-        changes = {"reason": None, "part": "", **changes}
-    return structs.replace(struct, **_renamed(type(struct), changes))
+    return declared_version(_namespace(rule.function)) == 1
 
 
 def results_of(rule: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> Iterator[Finding | Gap]:
@@ -209,7 +153,7 @@ def adapted_action(action: Action, failure: type[Exception]) -> Action:
         return wraps(function)(lambda *given: function(*given[:-1], _Hands(given[-1], failure)))
 
     namespace = _namespace(action.apply)
-    if "ActionIO" in namespace or not ("Hands" in namespace or _declared(namespace) == 1):
+    if "ActionIO" in namespace or not ("Hands" in namespace or declared_version(namespace) == 1):
         return structs.replace(action, plan=plan)
     undo = with_hands(action.undo) if action.undo is not None else None
     return structs.replace(action, plan=plan, apply=with_hands(action.apply), undo=undo)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from msgspec import Struct
@@ -34,6 +35,9 @@ from symphony_doctor.model.services import ClusterInfo, Ui
 from symphony_doctor.safety.next_start import configured_system_account
 
 REJECTED: Final = frozenset({Reason.CREDENTIALS_REFUSED, Reason.IDENTITY_REFUSED})
+
+Record: TypeAlias = Callable[[str, str, bytes], None]
+"""Is given each answer as it came: the server's id, the endpoint, the bytes."""
 
 
 class Address(Struct, frozen=True):

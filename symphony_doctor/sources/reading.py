@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from msgspec import Struct, field
 
@@ -12,12 +11,9 @@ from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
-from symphony_doctor.sources.observation import Sample
+from symphony_doctor.sources.observation import Record, Sample
 from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.progress import ProgressControl
-
-Record: TypeAlias = Callable[[str, str, bytes], None]
-"""Is given each answer as it came: the server's id, the endpoint, the bytes."""
 
 
 class Reading(Struct, frozen=True):

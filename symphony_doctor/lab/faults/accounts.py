@@ -16,19 +16,19 @@ from symphony_doctor.lab.identity import create_identity, sign_user_account, use
 from symphony_doctor.lab.layout import write_private
 
 if TYPE_CHECKING:
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
 _DAY = 86400
 
 
-async def missing_jwt(lab: Lab, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def missing_jwt(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
     """Delete the JWT of a user account from one node."""
     name, owner = common.victim(lab, node, least=2), common.user(lab, account)
     common.jwt_file(lab, name, owner.key).unlink()
     return MadeFault("missing-jwt", f"the JWT of {owner.name} is missing on {name}", nodes=(name,), account=owner.key)
 
 
-async def truncated_jwt(lab: Lab, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def truncated_jwt(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
     """Truncate the JWT of a user account on one node."""
     name, owner = common.victim(lab, node), common.user(lab, account)
     write_private(common.jwt_file(lab, name, owner.key), owner.jwt[: len(owner.jwt) // 2])
@@ -37,14 +37,14 @@ async def truncated_jwt(lab: Lab, node: str | None = None, *, account: str | Non
     )
 
 
-async def empty_jwt(lab: Lab, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def empty_jwt(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
     """Replace the JWT of a user account on one node with an empty file."""
     name, owner = common.victim(lab, node), common.user(lab, account)
     write_private(common.jwt_file(lab, name, owner.key), "")
     return MadeFault("empty-jwt", f"the JWT of {owner.name} is empty on {name}", nodes=(name,), account=owner.key)
 
 
-async def foreign_jwt(lab: Lab, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def foreign_jwt(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
     """Replace the JWT of a user account on one node with one of a different operator."""
     name, owner = common.victim(lab, node), common.user(lab, account)
     foreign = sign_user_account(create_identity(), owner.seed, owner.name)
@@ -57,7 +57,7 @@ async def foreign_jwt(lab: Lab, node: str | None = None, *, account: str | None 
     )
 
 
-async def stale_jwt(lab: Lab, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def stale_jwt(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
     """Replace the JWT of a user account on one node with an older one."""
     name, owner = common.victim(lab, node, least=2), common.user(lab, account)
     when = (jwts.decode(owner.jwt).issued_at or 0) - _DAY
@@ -66,7 +66,7 @@ async def stale_jwt(lab: Lab, node: str | None = None, *, account: str | None = 
     return MadeFault("stale-jwt", f"{name} has an older JWT of {owner.name}", nodes=(name,), account=owner.key)
 
 
-async def account_without_jetstream(lab: Lab, node: str | None = None) -> MadeFault:
+async def account_without_jetstream(lab: LabServers, node: str | None = None) -> MadeFault:
     """Add a user account without JetStream."""
     common.victim(lab, node)
     name = user_name(len(lab.keys.users))

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.lab import layout
+from symphony_doctor.lab import layout, sample_data
 from symphony_doctor.lab.errors import LabError
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from symphony_doctor.lab.cluster import Lab
     from symphony_doctor.lab.identity import AccountKeys, Identity
     from symphony_doctor.lab.layout import NodeAddress
+    from symphony_doctor.lab.servers import LabServers
 
 
 class MadeFault(Struct, frozen=True):
@@ -31,12 +31,12 @@ class MadeFault(Struct, frozen=True):
     key: str | None = None
 
 
-def names(lab: Lab) -> tuple[str, ...]:
+def names(lab: LabServers) -> tuple[str, ...]:
     """All nodes' names, in order."""
     return tuple(state.address.name for state in lab.state.nodes)
 
 
-def victim(lab: Lab, node: str | None, *, least: int = 1) -> str:
+def victim(lab: LabServers, node: str | None, *, least: int = 1) -> str:
     """Choose the node to break: the named one, or the second; `least` is the size the fault needs."""
     everyone = names(lab)
     if len(everyone) < least:
@@ -44,19 +44,19 @@ def victim(lab: Lab, node: str | None, *, least: int = 1) -> str:
     return lab.node(node).name if node else everyone[min(1, len(everyone) - 1)]
 
 
-def others(lab: Lab, *excluded: str) -> tuple[str, ...]:
+def others(lab: LabServers, *excluded: str) -> tuple[str, ...]:
     """All nodes but some."""
     return tuple(name for name in names(lab) if name not in excluded)
 
 
-def another(lab: Lab, node: str, named: str | None) -> str:
+def another(lab: LabServers, node: str, named: str | None) -> str:
     """Choose the node at the other end: the named one, or the first that is not `node`."""
     if named == node:
         raise LabError(f"{node} cannot be both nodes")
     return lab.node(named).name if named else others(lab, node)[0]
 
 
-def user(lab: Lab, name: str | None) -> AccountKeys:
+def user(lab: LabServers, name: str | None) -> AccountKeys:
     """Choose a user account: the named one, or the first."""
     for account in lab.keys.users:
         if name in (None, account.name, account.key):
@@ -64,23 +64,23 @@ def user(lab: Lab, name: str | None) -> AccountKeys:
     raise LabError(f"no user account {name or ''!r} in this lab")
 
 
-def leader_of(lab: Lab, answer: dict[str, Any]) -> str:
+def leader_of(lab: LabServers, answer: dict[str, Any]) -> str:
     """Read a stream's leader in the answer to STREAM.INFO; a lab of one node names none."""
     leader: str | None = answer.get("cluster", {}).get("leader")
     return leader or names(lab)[0]
 
 
-def addresses(lab: Lab) -> tuple[NodeAddress, ...]:
+def addresses(lab: LabServers) -> tuple[NodeAddress, ...]:
     """Give the addresses of all nodes."""
     return tuple(state.address for state in lab.state.nodes)
 
 
-def jwt_file(lab: Lab, node: str, key: str) -> Path:
+def jwt_file(lab: LabServers, node: str, key: str) -> Path:
     """Where a node's resolver keeps an account."""
     return lab.node(node).directory / layout.ACCOUNTS / f"{key}.jwt"
 
 
-def edit_nats_config(lab: Lab, node: str, old: str, new: str) -> None:
+def edit_nats_config(lab: LabServers, node: str, old: str, new: str) -> None:
     """Replace one passage of a nats.config."""
     path = lab.node(node).directory / layout.NATS_CONFIG
     text = path.read_text()
@@ -89,14 +89,14 @@ def edit_nats_config(lab: Lab, node: str, old: str, new: str) -> None:
     layout.write_private(path, text.replace(old, new))
 
 
-async def reconfigure(lab: Lab, node: str, old: str, new: str) -> None:
+async def reconfigure(lab: LabServers, node: str, old: str, new: str) -> None:
     """Replace one passage of a nats.config, restart its server, and wait until the cluster is healthy with it."""
     edit_nats_config(lab, node, old, new)
     await lab.restart_node(node)
-    await lab.wait_healthy()
+    await sample_data.wait_healthy(lab)
 
 
-def edit_symphony_config(lab: Lab, node: str, key: str, value: str | None) -> str:
+def edit_symphony_config(lab: LabServers, node: str, key: str, value: str | None) -> str:
     """Change one key of a symphony.config, by its dotted path; the value it has now."""
     path = lab.node(node).directory / layout.SYMPHONY_CONFIG
     document: dict[str, Any] = json.loads(path.read_text())
@@ -112,7 +112,7 @@ def edit_symphony_config(lab: Lab, node: str, key: str, value: str | None) -> st
     return changed
 
 
-def write_configuration(lab: Lab, node: str, identity: Identity) -> None:
+def write_configuration(lab: LabServers, node: str, identity: Identity) -> None:
     """Write a node's two files anew for another identity; its addresses stay."""
     layout.write_node(
         lab.node(node).directory, lab.node_state(node).address, addresses(lab), identity, tls=lab.state.tls
@@ -124,11 +124,11 @@ def reissued(account: AccountKeys, jwt: str) -> AccountKeys:
     return replace(account, jwt=jwt)
 
 
-async def stop_all(lab: Lab, nodes: tuple[str, ...]) -> None:
+async def stop_all(lab: LabServers, nodes: tuple[str, ...]) -> None:
     """Stop nodes at the same time."""
     await asyncio.gather(*(lab.stop_node(name) for name in nodes))
 
 
-async def start_all(lab: Lab, nodes: tuple[str, ...]) -> None:
+async def start_all(lab: LabServers, nodes: tuple[str, ...]) -> None:
     """Start nodes at the same time."""
     await asyncio.gather(*(lab.start_node(name) for name in nodes))

@@ -10,24 +10,24 @@ from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
 
 if TYPE_CHECKING:
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
 
-async def jetstream_limits(lab: Lab, node: str | None = None, *, limit: str = "512MB") -> MadeFault:
+async def jetstream_limits(lab: LabServers, node: str | None = None, *, limit: str = "512MB") -> MadeFault:
     """Change JetStream's disk limit on one node."""
     name = common.victim(lab, node, least=2)
     await common.reconfigure(lab, name, "  max_file: 1GB\n", f"  max_file: {limit}\n")
     return MadeFault("jetstream-limits", f"max_file is {limit} on {name}", nodes=(name,), key="jetstream.max_file")
 
 
-async def config_pitfall(lab: Lab, node: str | None = None) -> MadeFault:
+async def config_pitfall(lab: LabServers, node: str | None = None) -> MadeFault:
     """Set an interval without quotes in one node's nats.config."""
     name = common.victim(lab, node)
     await common.reconfigure(lab, name, f"server_name: {name}\n", f"server_name: {name}\nping_interval: 2m\n")
     return MadeFault("config-pitfall", f"ping_interval is 2m without quotes on {name}", (name,), key="ping_interval")
 
 
-async def advertise_copied(lab: Lab, node: str | None = None) -> MadeFault:
+async def advertise_copied(lab: LabServers, node: str | None = None) -> MadeFault:
     """Make one node advertise the client address of another, as with a copied nats.config."""
     name = common.victim(lab, node, least=2)
     first = lab.node(common.others(lab, name)[0])
@@ -38,14 +38,14 @@ async def advertise_copied(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("advertise-copied", f"{name} advertises {address}", nodes=(name,), key="client_advertise")
 
 
-async def limit_not_set(lab: Lab, node: str | None = None) -> MadeFault:
+async def limit_not_set(lab: LabServers, node: str | None = None) -> MadeFault:
     """Remove JetStream's memory limit on one node."""
     name = common.victim(lab, node)
     await common.reconfigure(lab, name, "  max_mem: 256MB\n", "")
     return MadeFault("limit-not-set", f"max_mem is not set on {name}", nodes=(name,), key="jetstream.max_mem")
 
 
-async def resolver_memory(lab: Lab, node: str | None = None) -> MadeFault:
+async def resolver_memory(lab: LabServers, node: str | None = None) -> MadeFault:
     """Give one node a memory resolver, which has only the preloaded accounts."""
     name = common.victim(lab, node, least=2)
     text = (lab.node(name).directory / layout.NATS_CONFIG).read_text()
@@ -56,7 +56,7 @@ async def resolver_memory(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("resolver-memory", f"{name} has a memory resolver", nodes=(name,), key="resolver")
 
 
-async def resolver_interval(lab: Lab, node: str | None = None, *, interval: str = "10m") -> MadeFault:
+async def resolver_interval(lab: LabServers, node: str | None = None, *, interval: str = "10m") -> MadeFault:
     """Set a long resolver interval on one node."""
     name = common.victim(lab, node)
     await common.reconfigure(lab, name, f'"{layout.RESOLVER_INTERVAL}"', f'"{interval}"')
@@ -65,7 +65,7 @@ async def resolver_interval(lab: Lab, node: str | None = None, *, interval: str 
     )
 
 
-async def port_clash(lab: Lab, node: str | None = None, *, peer: str | None = None) -> MadeFault:
+async def port_clash(lab: LabServers, node: str | None = None, *, peer: str | None = None) -> MadeFault:
     """Give two nodes on one host the same client port."""
     name = common.victim(lab, node, least=2)
     far = common.another(lab, name, peer)

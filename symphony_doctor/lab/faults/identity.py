@@ -18,13 +18,13 @@ from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.identity import create_identity, credentials, sign_symphony, sign_system
 
 if TYPE_CHECKING:
-    from symphony_doctor.lab.cluster import Lab
     from symphony_doctor.lab.identity import Identity
+    from symphony_doctor.lab.servers import LabServers
 
 _DAY = 86400
 
 
-async def wizard_per_node(lab: Lab, node: str | None = None) -> MadeFault:
+async def wizard_per_node(lab: LabServers, node: str | None = None) -> MadeFault:
     """Set up all nodes except the first, or one node, with the setup wizard."""
     common.victim(lab, node, least=2)
     chosen = (lab.node(node).name,) if node else common.names(lab)[1:]
@@ -44,7 +44,7 @@ async def wizard_per_node(lab: Lab, node: str | None = None) -> MadeFault:
 
 
 async def config_drift(
-    lab: Lab, node: str | None = None, *, key: str = "oidc.issuer", value: str | None = None
+    lab: LabServers, node: str | None = None, *, key: str = "oidc.issuer", value: str | None = None
 ) -> MadeFault:
     """Change one key of symphony.config on one node."""
     name = common.victim(lab, node, least=2)
@@ -52,7 +52,7 @@ async def config_drift(
     return MadeFault("config-drift", f"{key} of symphony.config differs on {name}", nodes=(name,), key=key)
 
 
-async def wizard_showing(lab: Lab, node: str | None = None) -> MadeFault:
+async def wizard_showing(lab: LabServers, node: str | None = None) -> MadeFault:
     """Reset one node, so that it shows the setup wizard."""
     name = common.victim(lab, node, least=2)
     await lab.stop_node(name)
@@ -68,7 +68,7 @@ async def wizard_showing(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("wizard-showing", f"{name} still shows the setup wizard", nodes=(name,))
 
 
-async def operator_differs(lab: Lab, node: str | None = None) -> MadeFault:
+async def operator_differs(lab: LabServers, node: str | None = None) -> MadeFault:
     """Give one node a different operator with the same accounts."""
     name = common.victim(lab, node, least=2)
     fresh, own = create_identity(), lab.keys.identity
@@ -88,7 +88,7 @@ async def operator_differs(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("operator-differs", f"{name} trusts a different operator", nodes=(name,))
 
 
-async def system_account_differs(lab: Lab, node: str | None = None) -> MadeFault:
+async def system_account_differs(lab: LabServers, node: str | None = None) -> MadeFault:
     """Give one node a different system account."""
     name = common.victim(lab, node, least=2)
     own = lab.keys.identity
@@ -101,7 +101,7 @@ async def system_account_differs(lab: Lab, node: str | None = None) -> MadeFault
     )
 
 
-async def preload_differs(lab: Lab, node: str | None = None) -> MadeFault:
+async def preload_differs(lab: LabServers, node: str | None = None) -> MadeFault:
     """Put an older JWT of the Symphony account into one node's resolver_preload."""
     name = common.victim(lab, node, least=2)
     own = lab.keys.identity
@@ -115,27 +115,27 @@ async def preload_differs(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-def _forget(lab: Lab, name: str) -> None:
+def _forget(lab: LabServers, name: str) -> None:
     directory = lab.node(name).directory
     for folder in (layout.STORAGE, layout.ACCOUNTS):
         shutil.rmtree(directory / folder)
         (directory / folder).mkdir(mode=0o700)
 
 
-def _give_identity(lab: Lab, name: str, identity: Identity) -> None:
+def _give_identity(lab: LabServers, name: str, identity: Identity) -> None:
     common.write_configuration(lab, name, identity)
     for kind, account in (("system", identity.system), ("symphony", identity.symphony)):
         layout.write_private(lab.credentials_of(f"{kind}-{name}"), credentials(account, kind))
 
 
-async def _restart_as(lab: Lab, name: str, identity: Identity) -> None:
+async def _restart_as(lab: LabServers, name: str, identity: Identity) -> None:
     await lab.stop_node(name)
     _give_identity(lab, name, identity)
     await lab.start_node(name)
     await _settle(lab, name)
 
 
-async def _settle(lab: Lab, name: str) -> None:
+async def _settle(lab: LabServers, name: str) -> None:
     rest = common.others(lab, name)
     if len(rest) * 2 > len(common.names(lab)):
         await sample_data.wait_settled(lab, rest)

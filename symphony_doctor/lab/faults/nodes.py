@@ -11,12 +11,12 @@ from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
 
 if TYPE_CHECKING:
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
 _WITHIN = 10.0
 
 
-async def ui_degraded(lab: Lab, node: str | None = None) -> MadeFault:
+async def ui_degraded(lab: LabServers, node: str | None = None) -> MadeFault:
     """Make one instance report that its messaging is not healthy."""
     name = common.victim(lab, node)
     lab.node_state(name).degraded = True
@@ -30,7 +30,7 @@ async def ui_degraded(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("ui-degraded", f"{name} is degraded", nodes=(name,))
 
 
-async def cluster_info(lab: Lab, node: str | None = None) -> MadeFault:
+async def cluster_info(lab: LabServers, node: str | None = None) -> MadeFault:
     """Make the cluster information service return a wrong number of replicas."""
     common.victim(lab, node)
     lab.state.told_replicas = lab.replicas % 5 + 2
@@ -44,7 +44,7 @@ async def cluster_info(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def reloaded(lab: Lab, node: str | None = None) -> MadeFault:
+async def reloaded(lab: LabServers, node: str | None = None) -> MadeFault:
     """Reload one server's configuration with SIGHUP."""
     name = common.victim(lab, node)
     process = lab.node_state(name).process

@@ -13,13 +13,13 @@ from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.ports import HOST, Reservation
 
 if TYPE_CHECKING:
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
 # The server moves here, so that a relay can take its port: same port, still loopback.
 _BEHIND_RELAY = "127.0.0.2"
 
 
-async def cluster_name(lab: Lab, node: str | None = None, *, value: str = "symphony-cluster-2") -> MadeFault:
+async def cluster_name(lab: LabServers, node: str | None = None, *, value: str = "symphony-cluster-2") -> MadeFault:
     """Change cluster.name on one node."""
     name = common.victim(lab, node, least=2)
     common.edit_nats_config(lab, name, f"name: {layout.CLUSTER_NAME}\n", f"name: {value}\n")
@@ -28,7 +28,7 @@ async def cluster_name(lab: Lab, node: str | None = None, *, value: str = "symph
     return MadeFault("cluster-name", f"cluster.name is {value} on {name}", nodes=(name,), key="cluster.name")
 
 
-async def missing_route(lab: Lab, node: str | None = None, *, peer: str | None = None) -> MadeFault:
+async def missing_route(lab: LabServers, node: str | None = None, *, peer: str | None = None) -> MadeFault:
     """Remove a configured route between two nodes; they still connect through the others."""
     name = common.victim(lab, node, least=3)
     far = common.another(lab, name, peer or common.others(lab, name)[-1])
@@ -38,7 +38,7 @@ async def missing_route(lab: Lab, node: str | None = None, *, peer: str | None =
     return MadeFault("missing-route", f"{name} has no route to {far}", nodes=(name, far), key="cluster.routes")
 
 
-async def unknown_route(lab: Lab, node: str | None = None) -> MadeFault:
+async def unknown_route(lab: LabServers, node: str | None = None) -> MadeFault:
     """Add a route to an address that is not a node."""
     name = common.victim(lab, node, least=2)
     with Reservation(1) as free:
@@ -49,7 +49,7 @@ async def unknown_route(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def route_password(lab: Lab, node: str | None = None) -> MadeFault:
+async def route_password(lab: LabServers, node: str | None = None) -> MadeFault:
     """Set a password for routes that differs on one node."""
     name = common.victim(lab, node, least=3)
     for each in common.names(lab):
@@ -66,7 +66,7 @@ async def route_password(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def foreign_cluster(lab: Lab, node: str | None = None, *, host: str = HOST) -> MadeFault:
+async def foreign_cluster(lab: LabServers, node: str | None = None, *, host: str = HOST) -> MadeFault:
     """Add a route to another cluster, so that both clusters connect."""
     name = common.victim(lab, node, least=2)
     if lab.state.tls:
@@ -105,7 +105,7 @@ async def foreign_cluster(lab: Lab, node: str | None = None, *, host: str = HOST
     return MadeFault("foreign-cluster", f"{name} has a route to another cluster", nodes=(name,), key=address)
 
 
-async def duplicate_server_name(lab: Lab, node: str | None = None, *, peer: str | None = None) -> MadeFault:
+async def duplicate_server_name(lab: LabServers, node: str | None = None, *, peer: str | None = None) -> MadeFault:
     """Give two nodes the same server_name."""
     name = common.victim(lab, node, least=2)
     far = common.another(lab, name, peer)
@@ -114,7 +114,7 @@ async def duplicate_server_name(lab: Lab, node: str | None = None, *, peer: str 
     return MadeFault("duplicate-server-name", f"server_name is {far} on {name}", nodes=(name, far), key="server_name")
 
 
-async def dead_node(lab: Lab, node: str | None = None) -> MadeFault:
+async def dead_node(lab: LabServers, node: str | None = None) -> MadeFault:
     """Kill one node."""
     name = common.victim(lab, node, least=2)
     await lab.stop_node(name, kill=True)
@@ -122,7 +122,7 @@ async def dead_node(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("dead-node", f"{name} was killed", nodes=(name,))
 
 
-async def hung_node(lab: Lab, node: str | None = None) -> MadeFault:
+async def hung_node(lab: LabServers, node: str | None = None) -> MadeFault:
     """Suspend one node's process, so that it accepts connections but does not respond."""
     name = common.victim(lab, node)
     process = lab.node_state(name).process
@@ -132,7 +132,7 @@ async def hung_node(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("hung-node", f"{name} hangs", nodes=(name,))
 
 
-async def quorum_lost(lab: Lab, node: str | None = None) -> MadeFault:
+async def quorum_lost(lab: LabServers, node: str | None = None) -> MadeFault:
     """Kill a majority of the nodes, but not the given one."""
     everyone = common.names(lab)
     survivor = lab.node(node).name if node else everyone[0]
@@ -145,7 +145,7 @@ async def quorum_lost(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("quorum-lost", f"{', '.join(killed)} were killed", nodes=killed)
 
 
-async def route_partition(lab: Lab, node: str | None = None, *, peer: str | None = None) -> MadeFault:
+async def route_partition(lab: LabServers, node: str | None = None, *, peer: str | None = None) -> MadeFault:
     """Cut the connection between two nodes, but not to the others.
 
     Both servers listen for routes on another loopback address at the same port; in their old place
@@ -177,7 +177,7 @@ async def route_partition(lab: Lab, node: str | None = None, *, peer: str | None
     return MadeFault("route-partition", f"{ends[0]} and {ends[1]} cannot connect to each other", nodes=ends)
 
 
-async def wait_until_cut(lab: Lab, one: str, two: str) -> None:
+async def wait_until_cut(lab: LabServers, one: str, two: str) -> None:
     """Wait until two nodes have routes to all others and none to each other."""
     middle = common.others(lab, one, two)
     count = len(common.names(lab))
@@ -196,7 +196,7 @@ async def wait_until_cut(lab: Lab, one: str, two: str) -> None:
     await mirrors.reconnect(lab, middle[0])
 
 
-async def _settle_without(lab: Lab, name: str) -> None:
+async def _settle_without(lab: LabServers, name: str) -> None:
     rest = common.others(lab, name)
     if len(rest) * 2 > len(common.names(lab)):
         await sample_data.wait_settled(lab, rest)

@@ -14,7 +14,7 @@ from symphony_doctor.lab.faults.common import MadeFault
 if TYPE_CHECKING:
     from nats.aio.client import Client
 
-    from symphony_doctor.lab.cluster import Lab
+    from symphony_doctor.lab.servers import LabServers
 
 _WITHIN = 60.0
 _SUBJECT = "lab.flood"
@@ -24,7 +24,7 @@ _MOST_BATCHES = 12
 """192 MB: a server gives up on a client for which it holds max_pending, 64 MB; sockets hold a few more."""
 
 
-async def slow_consumers(lab: Lab, node: str | None = None, *, count: str = "3") -> MadeFault:
+async def slow_consumers(lab: LabServers, node: str | None = None, *, count: str = "3") -> MadeFault:
     """Send messages to clients that do not read, until one node disconnects them."""
     name = common.victim(lab, node)
     async with lab.system_client(name) as system:
@@ -33,7 +33,7 @@ async def slow_consumers(lab: Lab, node: str | None = None, *, count: str = "3")
     return MadeFault("slow-consumers", f"{count} clients of {name} were too slow", nodes=(name,))
 
 
-async def _flood(lab: Lab, name: str, system: Client, wanted: int) -> None:
+async def _flood(lab: LabServers, name: str, system: Client, wanted: int) -> None:
     account = lab.keys.users[0].name
     async with lab.client(account, name) as deaf, lab.client(account, name) as publisher:
         await deaf.subscribe(_SUBJECT)
@@ -54,7 +54,7 @@ async def _counted(system: Client, name: str) -> int:
     return int(answers.get(name, {}).get("slow_consumers", 0))
 
 
-async def too_few_files(lab: Lab, node: str | None = None, *, consumer: str = "") -> MadeFault:
+async def too_few_files(lab: LabServers, node: str | None = None, *, consumer: str = "") -> MadeFault:
     """Limit the open files of a server, so that one of its replicas is disabled.
 
     It is an election of a bucket, or of a durable consumer of it.

@@ -8,7 +8,7 @@ import shutil
 import time
 from typing import TYPE_CHECKING
 
-from symphony_doctor.lab import buckets, control, layout
+from symphony_doctor.lab import buckets, control, layout, sample_data
 from symphony_doctor.lab.attempts import tell_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
@@ -18,8 +18,8 @@ from symphony_doctor.lab.identity import create_user_account
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from symphony_doctor.lab.cluster import Lab
     from symphony_doctor.lab.identity import AccountKeys
+    from symphony_doctor.lab.servers import LabServers
 
 _SMALL_BUCKET = "KV_ext_small"
 _SMALL = 32 * 1024
@@ -36,7 +36,7 @@ _LASTS = 5.0
 """Seconds in which servers synchronise a replica, if they do."""
 
 
-async def orphan_data(lab: Lab, node: str | None = None) -> MadeFault:
+async def orphan_data(lab: LabServers, node: str | None = None) -> MadeFault:
     """Leave data of a deleted account on one node."""
     name, owner = common.victim(lab, node), common.user(lab, None)
     gone = create_user_account(lab.keys.identity, "gone")
@@ -46,7 +46,7 @@ async def orphan_data(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("orphan-data", f"{name} has data of a deleted account", nodes=(name,), account=gone.key)
 
 
-async def bucket_nearly_full(lab: Lab, node: str | None = None) -> MadeFault:
+async def bucket_nearly_full(lab: LabServers, node: str | None = None) -> MadeFault:
     """Fill a small bucket nearly to its limit."""
     common.victim(lab, node)
     owner = common.user(lab, None)
@@ -67,7 +67,7 @@ async def bucket_nearly_full(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def config_split(lab: Lab, node: str | None = None) -> MadeFault:
+async def config_split(lab: LabServers, node: str | None = None) -> MadeFault:
     """Change a stream's configuration on the disk of one node."""
     name, owner = common.victim(lab, node, least=3), common.user(lab, None)
     bucket = f"KV_{buckets.EXTENSION_BUCKETS[0]}"
@@ -81,7 +81,7 @@ async def config_split(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def stalled_mirror(lab: Lab, node: str | None = None) -> MadeFault:
+async def stalled_mirror(lab: LabServers, node: str | None = None) -> MadeFault:
     """Create a mirror of a bucket that does not exist."""
     common.victim(lab, node)
     owner = common.user(lab, None)
@@ -110,7 +110,7 @@ async def stalled_mirror(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def extra_replicas(lab: Lab, node: str | None = None) -> MadeFault:
+async def extra_replicas(lab: LabServers, node: str | None = None) -> MadeFault:
     """Create a bucket with more replicas than the cluster needs."""
     common.victim(lab, node)
     everyone, owner = common.names(lab), common.user(lab, None)
@@ -127,7 +127,7 @@ async def extra_replicas(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def reserved_memory(lab: Lab, node: str | None = None) -> MadeFault:
+async def reserved_memory(lab: LabServers, node: str | None = None) -> MadeFault:
     """Reserve most of one node's memory limit for one stream."""
     common.victim(lab, node)
     owner = common.user(lab, None)
@@ -145,7 +145,7 @@ async def reserved_memory(lab: Lab, node: str | None = None) -> MadeFault:
     )
 
 
-async def replica_diverged(lab: Lab, node: str | None = None, *, meta: str = "restored") -> MadeFault:
+async def replica_diverged(lab: LabServers, node: str | None = None, *, meta: str = "restored") -> MadeFault:
     """Restore all nodes except one from an older backup, so that its messages differ.
 
     With ``meta`` as ``kept`` the state of the meta group is not restored: the node follows its leader.
@@ -173,15 +173,15 @@ async def replica_diverged(lab: Lab, node: str | None = None, *, meta: str = "re
     raise LabError(f"the servers have synchronised {bucket} each time")
 
 
-async def _restore_others(lab: Lab, name: str, owner: AccountKeys, bucket: str, meta: str) -> None:
+async def _restore_others(lab: LabServers, name: str, owner: AccountKeys, bucket: str, meta: str) -> None:
     """Start a stopped lab, write to a bucket, and take that back on all nodes except one."""
     others = common.others(lab, name)
     await common.start_all(lab, common.names(lab))
-    await lab.wait_healthy()
+    await sample_data.wait_healthy(lab)
     async with lab.client(owner.name) as client:
         await buckets.put_records(client, bucket, 40)
         group = (await buckets.request(client, f"STREAM.INFO.{bucket}"))["cluster"]["raft_group"]
-    await lab.wait_healthy()
+    await sample_data.wait_healthy(lab)
     await common.stop_all(lab, common.names(lab))
     # A leader that stops hands over, so the node can be a term ahead. It would then force an election, win it with its
     # longer log, and repair the stream. With its term, the others elect a leader in a later one, and it cannot win.
@@ -195,7 +195,7 @@ async def _restore_others(lab: Lab, name: str, owner: AccountKeys, bucket: str, 
     await lab.start_node(name)
 
 
-def _restore(lab: Lab, name: str, *, keeps_meta: bool = False) -> None:
+def _restore(lab: LabServers, name: str, *, keeps_meta: bool = False) -> None:
     """Replace the storage of a stopped node with a copy of its backup."""
     storage = lab.node(name).directory / layout.STORAGE
     restored = shutil.copytree(_backup(lab, name), lab.root / f"restored-{name}")
@@ -207,18 +207,18 @@ def _restore(lab: Lab, name: str, *, keeps_meta: bool = False) -> None:
     restored.rename(storage)
 
 
-async def store_shared(lab: Lab, node: str | None = None) -> MadeFault:
+async def store_shared(lab: LabServers, node: str | None = None) -> MadeFault:
     """Give two nodes the same store directory, as with a copied nats.config."""
     name = common.victim(lab, node, least=3)
     other = common.others(lab, name)[0]
     path = lab.node(other).directory / layout.STORAGE
     common.edit_nats_config(lab, name, f'store_dir: "{layout.STORAGE}"', f'store_dir: "{path}"')
     await lab.restart_node(name)
-    await lab.wait_healthy()
+    await sample_data.wait_healthy(lab)
     return MadeFault("store-shared", f"{name} uses the store of {other}", nodes=tuple(sorted((other, name))))
 
 
-async def _differs(lab: Lab, name: str, account: str, bucket: str) -> bool:
+async def _differs(lab: LabServers, name: str, account: str, bucket: str) -> bool:
     """Wait until all servers are healthy, though one has more messages than the others; return whether that lasts.
 
     Where the node becomes the leader of the stream, the others get these messages.
@@ -245,9 +245,9 @@ async def _differs(lab: Lab, name: str, account: str, bucket: str) -> bool:
         return True
 
 
-def _backup(lab: Lab, name: str) -> Path:
+def _backup(lab: LabServers, name: str) -> Path:
     return lab.root / f"backup-of-{name}"
 
 
-def _store(lab: Lab, name: str) -> Path:
+def _store(lab: LabServers, name: str) -> Path:
     return lab.node(name).directory / layout.STORAGE / "jetstream"

@@ -17,8 +17,8 @@ from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.identity import user_name
 
 if TYPE_CHECKING:
-    from symphony_doctor.lab.cluster import Lab
     from symphony_doctor.lab.identity import AccountKeys
+    from symphony_doctor.lab.servers import LabServers
 
 _OLD_BUCKET = "KV_ext_legacy"
 _NEW_BUCKET = "KV_ext_reports"
@@ -28,7 +28,7 @@ _TRIES = 3
 _ASSIGNMENT_YOUNG = 5.5
 
 
-async def r1_bucket(lab: Lab, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def r1_bucket(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
     """Create an extension bucket with one replica, as on a single node."""
     common.victim(lab, node, least=3)
     owner = common.user(lab, account)
@@ -47,7 +47,7 @@ async def r1_bucket(lab: Lab, node: str | None = None, *, account: str | None = 
 
 
 async def missing_stream_directory(
-    lab: Lab, node: str | None = None, *, account: str | None = None, stream: str | None = None
+    lab: LabServers, node: str | None = None, *, account: str | None = None, stream: str | None = None
 ) -> MadeFault:
     """Delete a stream's directory on one node while its server runs."""
     name = common.victim(lab, node, least=3)
@@ -67,7 +67,7 @@ async def missing_stream_directory(
     )
 
 
-async def _until_old(lab: Lab, key: str, bucket: str) -> None:
+async def _until_old(lab: LabServers, key: str, bucket: str) -> None:
     """Wait until a stream is old enough for its directory to be missed: a new one may not be everywhere yet."""
 
     async def complaint() -> str | None:
@@ -81,7 +81,7 @@ async def _until_old(lab: Lab, key: str, bucket: str) -> None:
         await control.until(complaint, within=3 * _ASSIGNMENT_YOUNG, poll=0.5)
 
 
-async def absent_replica(lab: Lab, node: str | None = None) -> MadeFault:
+async def absent_replica(lab: LabServers, node: str | None = None) -> MadeFault:
     """Create a stream whose replica on one node never starts, because its account is unknown there."""
     name = common.victim(lab, node, least=3)
     for attempt in range(1, _TRIES + 1):
@@ -111,7 +111,7 @@ async def absent_replica(lab: Lab, node: str | None = None) -> MadeFault:
 
 
 async def system_bucket_missing(
-    lab: Lab, node: str | None = None, *, stream: str = "KV_symphony_enforcement"
+    lab: LabServers, node: str | None = None, *, stream: str = "KV_symphony_enforcement"
 ) -> MadeFault:
     """Delete one of the seven system buckets."""
     common.victim(lab, node)
@@ -126,7 +126,7 @@ async def system_bucket_missing(
     )
 
 
-async def jetstream_disabled(lab: Lab, node: str | None = None) -> MadeFault:
+async def jetstream_disabled(lab: LabServers, node: str | None = None) -> MadeFault:
     """Remove the jetstream block from one node's nats.config."""
     name = common.victim(lab, node, least=2)
     text = (lab.node(name).directory / layout.NATS_CONFIG).read_text()
@@ -141,14 +141,14 @@ async def jetstream_disabled(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("jetstream-disabled", f"{name} runs without JetStream", nodes=(name,), key="jetstream")
 
 
-async def ghost_peer(lab: Lab, node: str | None = None) -> MadeFault:
+async def ghost_peer(lab: LabServers, node: str | None = None) -> MadeFault:
     """Remove a node from the routes, but not from the meta group."""
     name = common.victim(lab, node or common.names(lab)[-1], least=3)
     await _leave(lab, name)
     return MadeFault("ghost-peer", f"{name} was removed and is still a peer", nodes=(name,))
 
 
-async def _leave(lab: Lab, name: str) -> None:
+async def _leave(lab: LabServers, name: str) -> None:
     """Stop a node for good, and restart the others without a route to it."""
     gone = lab.node_state(name).address
     rest = common.others(lab, name)
@@ -163,7 +163,7 @@ async def _leave(lab: Lab, name: str) -> None:
         await sample_data.wait_settled(lab, rest)
 
 
-async def replica_not_replaced(lab: Lab, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def replica_not_replaced(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
     """Remove a node that has a replica of a bucket for which the last other node had no space at that time."""
     name = common.victim(lab, node or common.names(lab)[-1], least=4)
     full = common.others(lab, name)[-1]
@@ -191,7 +191,7 @@ async def replica_not_replaced(lab: Lab, node: str | None = None, *, account: st
     )
 
 
-async def removed_node_runs(lab: Lab, node: str | None = None) -> MadeFault:
+async def removed_node_runs(lab: LabServers, node: str | None = None) -> MadeFault:
     """Remove a node from the meta group and start it again; it is not a peer for some minutes."""
     name = common.victim(lab, node, least=3)
     await lab.stop_node(name)
@@ -208,7 +208,7 @@ async def removed_node_runs(lab: Lab, node: str | None = None) -> MadeFault:
     return MadeFault("removed-node-runs", f"{name} is running but is not a peer", nodes=(name,))
 
 
-async def _create_unseen_by(lab: Lab, blind: str) -> AccountKeys:
+async def _create_unseen_by(lab: LabServers, blind: str) -> AccountKeys:
     rest = common.others(lab, blind)
     await leadership.move_meta_leader(lab, rest[0])
     owner = await _account_unknown_to(lab, blind)
@@ -232,7 +232,7 @@ async def _create_unseen_by(lab: Lab, blind: str) -> AccountKeys:
     return owner
 
 
-async def _account_unknown_to(lab: Lab, blind: str) -> AccountKeys:
+async def _account_unknown_to(lab: LabServers, blind: str) -> AccountKeys:
     # A directory in the file's place: neither found on a look-up nor fetched and saved.
     name = user_name(len(lab.keys.users))
     key = lab.add_account(name)
@@ -247,7 +247,7 @@ async def _account_unknown_to(lab: Lab, blind: str) -> AccountKeys:
     return owner
 
 
-async def _make_known(lab: Lab, owner: AccountKeys) -> None:
+async def _make_known(lab: LabServers, owner: AccountKeys) -> None:
     everyone = common.names(lab)
     for node in everyone:
         path = common.jwt_file(lab, node, owner.key)

@@ -26,7 +26,7 @@ from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sig
 from symphony_doctor.sources.nats.info import Info, greeting_of
 from symphony_doctor.sources.nats.monitoring import Envelope, Identified, UserInfo
 from symphony_doctor.sources.nats.own_users import USER_INFO
-from symphony_doctor.sources.reading import Record
+from symphony_doctor.sources.observation import Record
 
 OWN_NAME = "symphony-doctor"
 """Name of the doctor's connections in the list of clients."""

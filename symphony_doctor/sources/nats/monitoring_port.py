@@ -24,8 +24,8 @@ from symphony_doctor.sources.nats.credentials import Tls
 from symphony_doctor.sources.nats.finder import ServerFinder, brief
 from symphony_doctor.sources.nats.resolver import AccountStatz
 from symphony_doctor.sources.nats.server import ask
-from symphony_doctor.sources.observation import Address, NodeFiles, ServerAnswers
-from symphony_doctor.sources.reading import Reading, Record
+from symphony_doctor.sources.observation import Address, NodeFiles, Record, ServerAnswers
+from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.task_group import TaskGroup
 
 A = TypeVar("A")

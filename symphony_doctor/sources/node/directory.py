@@ -220,7 +220,15 @@ class NodeReader:
     def _read_nats_config(self) -> None:
         instance = self.find_instance()
         self._instance = _NO_INSTANCE if instance is None else Seen(instance, self.node.place)
-        self._paths = paths = NodePaths(self.node, self.files, instance, self._storage_location)
+        self._paths = paths = NodePaths(
+            self.node.directory,
+            self.files,
+            instance,
+            self._storage_location,
+            container=self.node.container,
+            nats_config=self.node.nats_config,
+            is_remote=self.node.host is not None,
+        )
         self._nats = found = self._twice(self.node.nats_config, self._nats_config)
         config = found.value if isinstance(found, Seen) else None
         self._log_base = str(paths.base_of(config.log_file.value)) if config and config.log_file else ""

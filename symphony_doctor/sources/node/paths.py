@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path, PurePath
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.instance import Instance
+from symphony_doctor.sources.discovery.container import Container
 from symphony_doctor.sources.files.file_system import FileSystem
-
-if TYPE_CHECKING:
-    from symphony_doctor.sources.node.directory import NodeDirectory
 
 ACCOUNTS: Final = "accounts"
 STORAGE: Final = "storage"
@@ -31,19 +29,26 @@ class NodePaths:
     """The paths of one node. ``find_location`` returns the storage location, and is called only where it is needed."""
 
     def __init__(
-        self, node: NodeDirectory, files: FileSystem, instance: Instance | None, find_location: Callable[[], str]
+        self,
+        directory: Path,
+        files: FileSystem,
+        instance: Instance | None,
+        find_location: Callable[[], str],
+        *,
+        container: Container | None = None,
+        nats_config: Path | None = None,
+        is_remote: bool = False,
     ) -> None:
-        self._node = node
-        self._directory = node.directory
-        self._container = node.container
+        self._nats_config = nats_config or directory / "nats.config"
+        self._is_remote = is_remote
+        self._directory = directory
+        self._container = container
         self._files = files
         self._instance = instance
         self._find_location = find_location
-        self.root = files.resolve(node.directory)
+        self.root = files.resolve(directory)
         """the directory of the configuration, without links"""
-        working = (instance.working_directory if instance else "") or (
-            node.container.working_directory if node.container else ""
-        )
+        working = (instance.working_directory if instance else "") or (container.working_directory if container else "")
         # services and containers work in / unless a directory is set
         self._working = PurePath(working) if working not in {"", "/"} else None
 
@@ -63,7 +68,7 @@ class NodePaths:
 
     def storage(self, configured: str | None, environment: Callable[[], Mapping[str, str]] | None) -> Path | Missing:
         """Return the store_dir. ``environment`` is that of the server; ``None`` if it has no JetStream."""
-        is_local_server = self._instance is not None and self._instance.is_running and self._node.host is None
+        is_local_server = self._instance is not None and self._instance.is_running and not self._is_remote
         if configured is None and environment is not None and is_local_server and self._container is None:
             temporary = Path(environment().get("TMPDIR") or "/tmp")  # noqa: S108 - the server's default
             for each in (temporary / "nats", temporary):
@@ -99,7 +104,7 @@ class NodePaths:
         found = self._absolute(path, usual) if path.is_absolute() else self._relative(path)
         if found is not None:
             return found
-        if has_data(self._directory, self._files) or not self._files.exists(self._node.nats_config):
+        if has_data(self._directory, self._files) or not self._files.exists(self._nats_config):
             return self._directory / (usual if path.is_absolute() else path)
         return Missing.of(Reason.DATA_NOT_FOUND, str(self._directory), str(path))
 

@@ -9,7 +9,6 @@ import pytest
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.files.file_system import LOCAL
-from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node.paths import NodePaths
 
 
@@ -23,7 +22,7 @@ def root(tmp_path: Path) -> Path:
 
 def storage(root: Path, working: str | None, location: str = "") -> Path | Missing:
     instance = None if working is None else Instance("symphony", working and str(root / working), is_running=True)
-    paths = NodePaths(NodeDirectory(root / "etc"), LOCAL, instance, lambda: location and str(root / location))
+    paths = NodePaths(root / "etc", LOCAL, instance, lambda: location and str(root / location))
     return paths.storage("storage", None)
 
 
