@@ -99,7 +99,7 @@ def new(code: str, name: str | None, directory: Path | None, built_in: bool) -> 
     \b
     Examples:
       symphony-doctor checks new ACME001 --name old-server
-      symphony-doctor checks new SV009 --name old-server --built-in
+      symphony-doctor checks new SV900 --name old-server --built-in
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.errors import UsageError
     from symphony_doctor.workflows.new_check import write_built_in, write_in_directory

@@ -11,6 +11,7 @@ from string import Template
 from symphony_doctor.api import VERSION
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.model.check import Check, fault_in_identity
+from symphony_doctor.reports.areas import OTHER, area_of
 
 _CLONE = ("checks/__init__.py", "symphony_doctor/api.py", "tools/make_docs.py", "tests/integration")
 """Files that a clone of the project has, and an installed package has not."""
@@ -125,7 +126,7 @@ def write_built_in(clone: Path, code: str, name: str, checks: Iterable[Check]) -
     if not all((clone / each).exists() for each in _CLONE):
         raise UsageError(f"--built-in: {clone} is not a clone of symphony-doctor; change to its top directory")
     _refuse(code, name, checks)
-    check = clone / "checks" / f"{_module(name)}.py"
+    check = clone / "checks" / _folder(code) / f"{_module(name)}.py"
     proofs = clone / "tests" / "integration" / f"test_{_module(name)}.py"
     _write({check: _check(code, name, ""), proofs: _proofs(code, "healthy, judge, read_directories", "", "")})
     done = subprocess.run(
@@ -135,6 +136,12 @@ def write_built_in(clone: Path, code: str, name: str, checks: Iterable[Check]) -
         reason = (done.stderr.strip().splitlines() or ["it failed"])[-1]
         raise InputError(f"Created {check} and {proofs}. Cannot update the documents with tools/make_docs.py: {reason}")
     return check, proofs
+
+
+def _folder(code: str) -> str:
+    """Return the folder of the area that shows a code; empty for a code of no area."""
+    area = area_of(code)
+    return "" if area == OTHER else area.lower().replace(" ", "_")
 
 
 def _refuse(code: str, name: str, checks: Iterable[Check]) -> None:

@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from symphony_doctor.cli.main import cli
+from symphony_doctor.reports.areas import AREAS
 from symphony_doctor.testing import checks_in
 
 from .tools import ROOT
@@ -70,7 +71,10 @@ def test_what_is_there_is_kept(arguments: list[str], said: str, tmp_path: Path) 
     assert sorted(tmp_path.rglob("*.py")) == before
 
 
-def test_a_built_in_check_is_written_in_a_clone_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("code", "area"), [("ACME001", ""), ("JS900", "streams"), ("LB900", "load_balancer")])
+def test_a_built_in_check_is_written_in_a_clone_alone(
+    code: str, area: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     assert "is not a clone of symphony-doctor" in str(new("ACME001", "--built-in").exception)
     for folder in ("checks", "symphony_doctor", "tests/integration", "tools"):
@@ -78,8 +82,13 @@ def test_a_built_in_check_is_written_in_a_clone_alone(tmp_path: Path, monkeypatc
     shutil.copy(ROOT / "symphony_doctor" / "api.py", "symphony_doctor")
     (tmp_path / "checks" / "__init__.py").write_text("")
     (tmp_path / "tools" / "make_docs.py").write_text("from pathlib import Path\nPath('documents').touch()\n")
-    done = new("ACME001", "--name", "old-server", "--built-in")
+    done = new(code, "--name", "old-server", "--built-in")
     assert done.exit_code == 0, done.output
-    assert [check.code for check in checks_in(tmp_path / "checks")] == ["ACME001"]
+    assert [check.code for check in checks_in(tmp_path / "checks" / area)] == [code]
+    assert (tmp_path / "checks" / area / "old_server.py").is_file()
     assert (tmp_path / "tests" / "integration" / "test_old_server.py").is_file()
     assert (tmp_path / "documents").is_file()
+
+
+def test_each_area_has_its_folder() -> None:
+    assert all((ROOT / "checks" / area.lower().replace(" ", "_") / "__init__.py").is_file() for area in AREAS)
