@@ -66,7 +66,7 @@ def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _not_writable(cluster: Cluster, node: str, events: list[LogEvent]) -> Finding:
     directory = events[-1].peer
-    reason = events[-1].text.rpartition(": ")[2].rpartition(" - ")[2]
+    reason = events[-1].error
     return Finding(
         title=f"{node} cannot write to its resolver directory: {reason}"
         if directory

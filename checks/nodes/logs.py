@@ -163,23 +163,23 @@ def log_account_jetstream(
         )
 
 
-def _find_refusal(text: str, bucket: str) -> tuple[str, Command]:
+def _find_refusal(refusal: str, bucket: str) -> tuple[str, Command]:
     """Return why the servers refuse to create a bucket, and the command that shows it.
 
-    The reason is empty where the line contains no error that a retry cannot repair (errors.json of nats-server).
+    The reason is empty where the line contains no error that a retry cannot repair.
     """
     streams, account = Command(("nats", "stream", "ls", "-a")), Command(("nats", "account", "info"))
     same_name = nats("stream", "info", name=f"KV_{bucket}") if bucket else streams
     same_subjects = Command((*streams.arguments, "--subject", f"$KV.{bucket}.>")) if bucket else streams
-    refusals = (
-        ("name already in use", "a stream with this name has a different configuration", same_name),
-        ("subjects overlap", "another stream has its subjects", same_subjects),
-        ("no suitable peers", "too few nodes can store its replicas", REPORT_JETSTREAM),
-        ("insufficient", "JetStream has too little storage left", REPORT_JETSTREAM),
-        ("maximum number of streams", "its account has as many streams as allowed", account),
-        ("resource limits exceeded", "its account has reached its storage limit", account),
-    )
-    return next(((reason, look) for error, reason, look in refusals if error in text), ("", same_name))
+    refusals = {
+        "name": ("a stream with this name has a different configuration", same_name),
+        "subjects": ("another stream has its subjects", same_subjects),
+        "peers": ("too few nodes can store its replicas", REPORT_JETSTREAM),
+        "storage": ("JetStream has too little storage left", REPORT_JETSTREAM),
+        "stream limit": ("its account has as many streams as allowed", account),
+        "storage limit": ("its account has reached its storage limit", account),
+    }
+    return refusals.get(refusal, ("", same_name))
 
 
 @check("LG003", name="log-kv-create-failed", severity=Severity.WARNING, transient=True, needs=(Kind.LOG,),
@@ -212,7 +212,7 @@ def log_kv_create_failed(
     for bucket, found in sorted(by_bucket.items()):
         nodes = _nodes(found)
         stream = f"KV_{bucket}" if bucket else "a bucket that the line does not name"
-        reason, look = _find_refusal(found[-1].event.text, bucket)
+        reason, look = _find_refusal(found[-1].event.refusal, bucket)
         remedies = (
             (Remedy("Check what prevents it, with credentials of the bucket's account", (look,)),)
             if reason

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
 from typing import Final
 
@@ -31,6 +32,8 @@ class LogKind(StrEnum):
     the resolver is full.
     store: the server cannot read or write its store, by a ``FatalReason``.
     unsupported: the server is too old for a stream, by account and name.
+    other: a complaint without a kind of its own, by its name in the table of messages; ``peer`` is the value that the
+    table takes from the line.
     """
 
     QUORUM = "quorum"
@@ -50,9 +53,20 @@ class LogKind(StrEnum):
     CLIENT_DENIED = "client-denied"
     STORE = "store"
     UNSUPPORTED = "unsupported"
+    OTHER = "other"
 
 
 NEW_META_GROUP: Final = "new meta group"
+
+_REFUSALS: Final = {
+    "name already in use": "name",
+    "subjects overlap": "subjects",
+    "no suitable peers": "peers",
+    "insufficient": "storage",
+    "maximum number of streams": "stream limit",
+    "resource limits exceeded": "storage limit",
+}
+"""Errors of the JetStream API that a retry cannot repair (errors.json of nats-server)."""
 
 
 class FatalReason(StrEnum):
@@ -87,6 +101,28 @@ class FatalLine(Struct, frozen=True):
     at: float | None
     is_starting: bool = False
 
+    @property
+    def port(self) -> int | None:
+        """The port that the line names, if any."""
+        found = re.search(r':(\d{1,5})[:," ]', self.text)
+        return int(found[1]) if found else None
+
+    @property
+    def path(self) -> str:
+        """The absolute path on which an operation failed; empty if the line names none."""
+        found = re.search(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) (/.{1,4095}?): ", self.text)
+        return found[1] if found else ""
+
+    @property
+    def is_about_listening(self) -> bool:
+        """Whether the server failed to open a port."""
+        return "istening on" in self.text
+
+    @property
+    def may_be_read_only(self) -> bool:
+        """Whether the line has the words that a server uses both for a wrong owner and for a read-only file system."""
+        return "not writable" in self.text
+
 
 class LogEvent(Struct, frozen=True):
     """All log lines about one problem since the last server start.
@@ -107,6 +143,19 @@ class LogEvent(Struct, frozen=True):
     text: str
     where: str
     routes_since: int = 0
+
+    @property
+    def error(self) -> str:
+        """The innermost error of the last line, such as ``permission denied``."""
+        return self.text.rpartition(": ")[2].rpartition(" - ")[2]
+
+    @property
+    def refusal(self) -> str:
+        """Why JetStream refused a stream for good; empty if the last line names no such reason.
+
+        It is ``name``, ``subjects``, ``peers``, ``storage``, ``stream limit`` or ``storage limit``.
+        """
+        return next((reason for error, reason in _REFUSALS.items() if error in self.text), "")
 
     @property
     def lasted(self) -> float | None:

@@ -149,6 +149,7 @@ class MomentKind(StrEnum):
     FATAL = "fatal"
     STORE = "store"
     UNSUPPORTED = "unsupported"
+    OTHER = "other"
 
 
 class Moment(Struct, frozen=True):

@@ -61,24 +61,6 @@ _END: Final = 8 * 1024
 _END_LINES: Final = 50
 _LOOKS_BACK: Final = 2000
 
-_COMPLAINTS: Final = {
-    LineKind.QUORUM_WAIT: LogKind.QUORUM,
-    LineKind.NO_JETSTREAM: LogKind.ACCOUNT,
-    LineKind.BUCKET_FAILED: LogKind.BUCKET,
-    LineKind.ROUTE_ERROR: LogKind.ROUTE,
-    LineKind.ROUTE_LOST: LogKind.ROUTE_LOST,
-    LineKind.STREAM_DELETED: LogKind.STREAM_DELETED,
-    LineKind.RELOAD_REFUSED: LogKind.RELOAD,
-    LineKind.JWT_NOT_STORED: LogKind.RESOLVER,
-    LineKind.NO_MORE_FILES: LogKind.FILES,
-    LineKind.REQUESTS_DROPPED: LogKind.REQUESTS,
-    LineKind.ORIGIN_REFUSED: LogKind.ORIGIN,
-    LineKind.STALLED: LogKind.STALLED,
-    LineKind.CLIENT_TLS: LogKind.CLIENT_TLS,
-    LineKind.CLIENT_DENIED: LogKind.CLIENT_DENIED,
-    LineKind.STORE_FAILED: LogKind.STORE,
-    LineKind.UNSUPPORTED: LogKind.UNSUPPORTED,
-}
 _ENDED_BY_QUORUM: Final = frozenset({LogKind.QUORUM, LogKind.BUCKET})
 _CONTROL: Final = lazy_pattern(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
 
@@ -257,15 +239,15 @@ class LogDigest:
             at = last_time(data[max(0, begin - _END) : begin], self._clock)
         self._at = at = at if at is not None else self._at
         service = self._service(line)
-        kind = _COMPLAINTS.get(statement.said)
-        if statement.said is LineKind.FATAL:
+        kind = statement.kind
+        if statement.kind is LineKind.FATAL:
             service.fatal = FatalLine(FatalReason(statement.peer), self._shown(statement.about), where, at)
-        elif kind is None:
+        elif isinstance(kind, LineKind):
             self._mark(service, statement, at)
-            if statement.said is LineKind.READY and (service.runs_alone or service.first_alone is not None):
+            if statement.kind is LineKind.READY and (service.runs_alone or service.first_alone is not None):
                 # among the lines of several servers, those of one start cannot be identified
                 self._mark_alone(service, last_start(data, begin) if len(self._services) == 1 else None, at, where)
-            if statement.said is LineKind.META_LEADER:
+            if statement.kind is LineKind.META_LEADER:
                 self._complain(service, (LogKind.META_LEADER, "", ""), at, line.message, where)
         else:
             text = line.message
@@ -277,7 +259,7 @@ class LogDigest:
             self._complain(service, (kind, statement.about, peer), at, text, where)
 
     def _mark(self, service: _Service, statement: Statement, at: float | None) -> None:
-        match statement.said:
+        match statement.kind:
             case LineKind.STARTED:
                 _begin_run(service, at)
             case LineKind.NAMED:
@@ -320,16 +302,16 @@ class LogDigest:
         begin, end = data.rfind(b"\n", 0, at) + 1, data.find(b"\n", at)
         line = data[begin : end if end >= 0 else len(data)]
         service = self._service(read_line(line, self._clock) if self._mixed else _NO_LINE)
-        if statement.said is LineKind.LOADED:
+        if statement.kind is LineKind.LOADED:
             service.loading.pop(statement.about, None)
             return
-        if statement.said is LineKind.LOADING:
+        if statement.kind is LineKind.LOADING:
             service.loading[statement.about] = None
             if len(service.loading) > _MOST_LOADING:
                 del service.loading[next(iter(service.loading))]
             return
         self._order += 1
-        if statement.said is LineKind.ROUTE_CLOSED:
+        if statement.kind is LineKind.ROUTE_CLOSED:
             service.routes.pop(statement.about, None)
             return
         if len(service.routes) >= _MOST_ROUTES:
@@ -341,7 +323,7 @@ class LogDigest:
         self, service: _Service, key: tuple[LogKind, str, str], at: float | None, text: str, where: str
     ) -> None:
         if key not in service.events and sum(each[0] is key[0] for each in service.events) >= _MOST_EVENTS:
-            key = (key[0], "", "")
+            key = (key[0], key[1] if key[0] is LogKind.OTHER else "", "")
         event = service.events.setdefault(key, _Event())
         since = at - event.last_at if at is not None and event.last_at is not None else 0.0
         quiet = since > _SILENCES.get(key[0], SILENCE)
@@ -458,7 +440,7 @@ def _name(service: _Service, name: str) -> None:
 
 def _mark_store(service: _Service, statement: Statement) -> None:
     """Take in with which store a server starts, and whether it is a member of a meta group."""
-    match statement.said:
+    match statement.kind:
         case LineKind.STORE:
             service.runs_alone = True
             service.stores.pop(statement.about, None)

@@ -1,4 +1,4 @@
-"""Messages of nats-server and of Symphony: what each says that matters to the cluster.
+"""Messages of nats-server and of Symphony: each one that matters is a row of ``MESSAGES``.
 
 They are known by fragments of their text: the same line has another prefix in every kind of log, or none.
 """
@@ -6,95 +6,19 @@ They are known by fragments of their text: the same line has another prefix in e
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Final
 
 from msgspec import Struct
 
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.log import FatalReason
-
-_FRAGMENTS: Final = (
-    b"JetStream system temporarily unavailable",
-    b"context deadline exceeded",
-    b"has NO quorum, stalled",
-    b"Detected orphaned ",
-    b"Store Directory: ",
-    b"JetStream cluster bootstrapping",
-    b"JetStream cluster recovering state",
-    b"not established contact with a meta leader",
-    b"Waiting for routing to be established",
-    b"10039",
-    b"not enabled for account",
-    b"ailed to create KV",
-    b"Cluster ready",
-    b"Symphony ready",
-    b"metadata leader",
-    b"Starting nats-server",
-    b"Name:   ",
-    b"Initiating Shutdown",
-    b"Server Exiting",
-    b"Error trying to connect to route",
-    b"luster name",
-    b"has a duplicate name",
-    b"Route Error",
-    b"handshake error",
-    b"uthentication error",
-    b"uthentication timeout",
-    b"Unable to lookup account",
-    b"Mismatch route pool size",
-    b"eload server configuration",
-    b".jwt: ",
-    b"jwt store is full",
-    b"eloaded server configuration",
-    b"too many open files",
-    b"FTL",
-    b"level=fatal",
-    b'"level":"fatal"',
-    b"panic: ",
-    b"fatal error: ",
-    b"nats-server: ",
-    b"Can't start JetStream",
-    b"OOM killer",
-    b"oom-kill",
-    b"Server is ready",
-    b"ermission denied",
-    b"ead-only file system",
-    b"oo many open files",
-    b"queue limit reached, dropping",
-    b"Readloop processing time",
-    b" took too long: ",
-    b"connection closed: Read Error",
-    b"connection closed: Write Error",
-    b"connection closed: Stale Connection",
-    b"connection closed: Slow Consumer",
-    b"nput/output error",
-    b"Detected unsupported stream",
-    b"Publish Violation",
-    b"Subscription Violation",
-    b'"MESSAGE":[',
-    b'"MESSAGE" : [',
-)
-
-
-def finder(data: bytes) -> re.Pattern[bytes] | None:
-    """Return what finds the lines that can matter in these bytes; ``None`` where there are none.
-
-    A plain search for each fragment is far faster than one for all of them: most bytes hold none.
-    """
-    present = tuple(fragment for fragment in _FRAGMENTS if fragment in data)
-    return _alternatives(present) if present else None
-
-
-@lru_cache(maxsize=256)
-def _alternatives(fragments: tuple[bytes, ...]) -> re.Pattern[bytes]:
-    return re.compile(b"|".join(map(re.escape, fragments)))
+from symphony_doctor.model.log import FatalReason, LogKind
 
 
 class LineKind(StrEnum):
-    """What a line says."""
+    """A line that changes the known state of a server. A complaint has a ``LogKind`` instead."""
 
     STARTED = "started"
     NAMED = "named"
@@ -106,28 +30,12 @@ class LineKind(StrEnum):
     ROUTE_CLOSED = "route closed"
     LOADING = "loading stream"
     LOADED = "stream loaded"
-    QUORUM_WAIT = "waits for quorum"
-    NO_JETSTREAM = "account without JetStream"
-    BUCKET_FAILED = "bucket not created"
-    ROUTE_ERROR = "route error"
-    ROUTE_LOST = "route lost"
     NEW_META_GROUP = "new meta group"
     KNOWN_META_GROUP = "known meta group"
-    STREAM_DELETED = "stream deleted"
-    STORE = "store"
+    STORE = "store directory"
     RELOADED = "configuration reloaded"
-    RELOAD_REFUSED = "reload refused"
-    JWT_NOT_STORED = "JWT not stored"
-    NO_MORE_FILES = "too many open files"
-    REQUESTS_DROPPED = "JetStream requests dropped"
-    ORIGIN_REFUSED = "web page refused"
-    STALLED = "server stalled"
-    CLIENT_TLS = "client without TLS"
-    CLIENT_DENIED = "client without permission"
     FATAL = "fatal"
     READY = "ready for clients"
-    STORE_FAILED = "store failed"
-    UNSUPPORTED = "unsupported stream"
 
 
 class Statement(Struct, frozen=True):
@@ -136,9 +44,38 @@ class Statement(Struct, frozen=True):
     Of a fatal line ``about`` is its message, and ``peer`` the ``FatalReason``.
     """
 
-    said: LineKind
+    kind: LineKind | LogKind
     about: str = ""
     peer: str = ""
+
+
+class Message(Struct, frozen=True):
+    """A row of the table: how one message is recognised, and what it states.
+
+    The row applies to lines with one of its ``fragments``. ``states`` is a kind, a function that reads the
+    line, or a name for a complaint of the kind ``LogKind.OTHER``. A ``pattern`` must match as well. Its first group
+    becomes ``about``, or ``peer`` of a named complaint.
+    """
+
+    states: LineKind | LogKind | str | Callable[[str], Statement | None]
+    fragments: tuple[str, ...]
+    pattern: str = ""
+    is_final: bool = False
+    """a line with one of the fragments belongs to no later row"""
+    on_routes: bool = False
+    """it applies to lines about a route connection too"""
+
+    def read(self, message: str) -> Statement | None:
+        """Return what a line with one of the fragments states, or ``None`` if it is not this message."""
+        if callable(self.states):
+            return self.states(message)
+        found = re.search(self.pattern, message)
+        if found is None:
+            return None
+        value = found[1] if found.lastindex else ""
+        if isinstance(self.states, LineKind | LogKind):
+            return Statement(self.states, value)
+        return Statement(LogKind.OTHER, self.states, value)
 
 
 REQUESTS: Final = "requests"
@@ -151,7 +88,6 @@ _LOADING_MARK: Final = lazy_pattern(
     rb"(Starting restore|Restored [^'\n]{1,40}) for stream '([^'\n]{1,255} (?:>|\\u003e) [^'\n]{1,510})'"
 )
 _QUIET_LEVEL: Final = lazy_pattern(r'\blevel"?[=:] ?"?(?:debug|trace)\b', re.IGNORECASE)
-_NAME: Final = lazy_pattern(r"(?:^|\s)Name: {3,}(\S{1,255})")
 _RID: Final = lazy_pattern(r"(\S{1,255}) - rid:\d{1,18} - ")
 _DIALLED: Final = lazy_pattern(r"dial \w+:? (?:lookup )?(\[[^\]\s]{1,64}\]:\d+|[^\s:]{1,255}(?::\d+)?)")
 _ACCOUNT_KEY: Final = lazy_pattern(r"\bA[A-Z2-7]{55}\b")
@@ -159,7 +95,6 @@ _ACCOUNT_NAME: Final = lazy_pattern(r"""\baccount(?:Name)?["']?[=:] ?["']?([A-Za
 _BUCKET: Final = lazy_pattern(
     r"""ailed to create KV(?: bucket)?:? ["'\\]*(?!context\b|bucket\b|store\b|error\b|\w+=)([A-Za-z0-9_-]{1,255})"""
 )
-_ORPHAN: Final = lazy_pattern(r"Detected orphaned (?:stream|durable consumer) '([^']{1,255} > [^']{1,510})'")
 _TLS_CLIENT: Final = lazy_pattern(r"(?:^|\s)(\S{1,255}):\d{1,5}(?: - [cw]id:\d|: )")
 _TLS_REASONS: Final = (
     ("certificate authority", "untrusted"),
@@ -180,8 +115,6 @@ _DENIED: Final = lazy_pattern(
 _LOST_ROUTE: Final = lazy_pattern(
     r"^Router connection closed: (?:Read|Write|Stale|Slow)[^-]{1,60}(?:- Remote: (\S{1,255}))?"
 )
-_UNSUPPORTED: Final = lazy_pattern(r"Detected unsupported stream '([^']{1,255} > [^']{1,510})'")
-_STORE: Final = lazy_pattern(r'Store Directory: +\\?"([^"\\]{1,4096})\\?"')
 _REFUSED_RELOAD: Final = lazy_pattern(r"Failed to reload server configuration: (.{1,4096}?)(?:: old=|$)", re.DOTALL)
 """The reason alone: the old and the new value behind it may hold passwords."""
 _JWT_FILE: Final = lazy_pattern(
@@ -190,12 +123,6 @@ _JWT_FILE: Final = lazy_pattern(
 """A server that looks for an account which it does not have says that there is no such file: that is no fault."""
 _FULL_RESOLVER: Final = lazy_pattern(r"(?:- (A[A-Z2-7]{55}) - |: )jwt store is full")
 _BUCKET_FIELD: Final = lazy_pattern(r"""\b(?:bucket|name|kv)["']?[=:] ?["']?([A-Za-z0-9_-]{1,255})""")
-_QUORUM_WAIT: Final = (
-    "JetStream system temporarily unavailable",
-    "has NO quorum, stalled",
-    "not established contact with a meta leader",
-    "Waiting for routing to be established",
-)
 # a time out of Go's HTTP client: an identity provider or a download that is slow, not JetStream
 _OTHER_DEADLINE: Final = ("http://", "https://", "Client.Timeout")
 _NOT_YET: Final = lazy_pattern(r"\bnot\b|wait|fail|exceeded|unavailable", re.IGNORECASE)
@@ -316,119 +243,175 @@ def stored_streams(start: bytes) -> frozenset[str]:
     )
 
 
-def read_message(message: str) -> Statement | None:
-    """Tell what a message says; ``None`` where it says nothing of interest. Debug and trace lines do not count."""
-    start = message[:_START]
-    if "[DBG]" in start or "[TRC]" in start or ("level" in start and _QUIET_LEVEL.search(start)):
-        return None
-    if "Readloop processing time" in message:
-        return Statement(LineKind.STALLED)
-    if "Internal subscription on " in message and " took too long: " in message:
-        return Statement(LineKind.STALLED, REQUESTS)
-    if " - rid:" in message and (route := _RID.search(message)) is not None:
-        return _of_route(message[route.end() :], route[1])
-    if "TLS handshake error" in message:
-        return _of_tls_client(message)
-    if " Violation - " in message and (denied := _DENIED.search(message)) is not None:
-        what = "publish" if denied["what"] == "Publish" else "subscribe"
-        return Statement(
-            LineKind.CLIENT_DENIED, f"{what} to {denied['subject']}", denied["program"] or denied["user"] or ""
-        )
-    return _fatal(message) or _mark(message) or _of_store(message) or _complaint(message)
-
-
-_MARKS: Final = (
-    ("Starting nats-server", LineKind.STARTED),
-    ("Server is ready", LineKind.READY),
-    ("Initiating Shutdown", LineKind.STOPPED),
-    ("Server Exiting", LineKind.STOPPED),
-    ("no metadata leader", LineKind.LEADERLESS),
-    ("new metadata leader", LineKind.META_LEADER),
-    ("cluster metadata leader", LineKind.META_LEADER),
-    ("JetStream cluster bootstrapping", LineKind.NEW_META_GROUP),
-    ("JetStream cluster recovering state", LineKind.KNOWN_META_GROUP),
-    ("Reloaded server configuration", LineKind.RELOADED),
-    ("websocket handshake error: origin not allowed", LineKind.ORIGIN_REFUSED),
-    ("JetStream API queue limit reached", LineKind.REQUESTS_DROPPED),
-    ("JetStream API info queue limit reached", LineKind.REQUESTS_DROPPED),
-)
-
-
-def _mark(message: str) -> Statement | None:
-    kind = next((kind for fragment, kind in _MARKS if fragment in message), None)
-    if kind is not None:
-        return Statement(kind)
-    if ("Cluster ready" in message or "Symphony ready" in message) and not _NOT_YET.search(message):
-        return Statement(LineKind.QUORUM)
-    store = _STORE.search(message)
-    if store is not None:
-        return Statement(LineKind.STORE, store[1])
-    named = _NAME.search(message)
-    return Statement(LineKind.NAMED, named[1]) if named else None
-
-
-def _of_store(message: str) -> Statement | None:
-    if ".jwt: " in message:
-        return None  # that is the resolver's directory
-    unsupported = _UNSUPPORTED.search(message)
-    if unsupported is not None:
-        return Statement(LineKind.UNSUPPORTED, unsupported[1])
-    reason = store_reason(message)
-    if reason in {None, FatalReason.OPEN_FILES}:
-        return None  # open files are missing for connections too
-    return Statement(LineKind.STORE_FAILED, reason)
-
-
 def _of_tls_client(message: str) -> Statement | None:
     reason = next((reason for mark, reason in _TLS_REASONS if mark in message), None)
     client = _TLS_CLIENT.search(message)
-    return Statement(LineKind.CLIENT_TLS, reason, client[1]) if reason and client else None
-
-
-def _complaint(message: str) -> Statement | None:
-    if "too many open files" in message:
-        return Statement(LineKind.NO_MORE_FILES)
-    if "Failed to reload server configuration" in message:
-        refused = _REFUSED_RELOAD.search(message)
-        return Statement(LineKind.RELOAD_REFUSED, refused[1].strip() if refused else "")
-    if "Detected orphaned " in message:
-        orphan = _ORPHAN.search(message)
-        return Statement(LineKind.STREAM_DELETED, orphan[1]) if orphan else None
-    if ".jwt: " in message or "jwt store is full" in message:
-        return _unstored_jwt(message)
-    if "ailed to create KV" in message:
-        found = _BUCKET.search(message) or _BUCKET_FIELD.search(message)
-        return Statement(LineKind.BUCKET_FAILED, found[1].removeprefix("KV_") if found else "")
-    if "not enabled for account" in message or re.search(r"err_code\D{0,4}10039", message):
-        key = _ACCOUNT_KEY.search(message)
-        name = None if key else _ACCOUNT_NAME.search(message)
-        return Statement(LineKind.NO_JETSTREAM, key[0] if key else name[1] if name else "")
-    if "Error trying to connect to route" in message:
-        dialled = _DIALLED.search(message)
-        reason = "TLS" if "tls:" in message or "x509:" in message else "unreachable"
-        return Statement(LineKind.ROUTE_ERROR, reason, dialled[1] if dialled else "")
-    if any(fragment in message for fragment in _QUORUM_WAIT):
-        return Statement(LineKind.QUORUM_WAIT)
-    if "context deadline exceeded" in message and not any(each in message for each in _OTHER_DEADLINE):
-        return Statement(LineKind.QUORUM_WAIT)
-    return None
+    return Statement(LogKind.CLIENT_TLS, reason, client[1]) if reason and client else None
 
 
 def _unstored_jwt(message: str) -> Statement | None:
     if denied := _JWT_FILE.search(message):
-        return Statement(LineKind.JWT_NOT_STORED, denied[2], denied[1])
+        return Statement(LogKind.RESOLVER, denied[2], denied[1])
     full = _FULL_RESOLVER.search(message)
-    return Statement(LineKind.JWT_NOT_STORED, full[1] or "") if full else None
+    return Statement(LogKind.RESOLVER, full[1] or "") if full else None
 
 
-def _of_route(message: str, address: str) -> Statement | None:
-    if any(each in message for each in _PROBED):
+def _of_route(message: str) -> Statement | None:
+    route = _RID.search(message) if " - rid:" in message else None
+    if route is None or any(each in message for each in _PROBED):
         return None
     # the port of a connection that came in means nothing: the host is all that is known of the peer
-    host = address.rpartition(":")[0]
-    lost = _LOST_ROUTE.search(message)
+    host, text = route[1].rpartition(":")[0], message[route.end() :]
+    lost = _LOST_ROUTE.search(text)
     if lost is not None:
-        return Statement(LineKind.ROUTE_LOST, "", lost[1] or host)
-    return next(
-        (Statement(LineKind.ROUTE_ERROR, reason, host) for mark, reason in _ROUTE_REASONS if mark in message), None
-    )
+        return Statement(LogKind.ROUTE_LOST, "", lost[1] or host)
+    return next((Statement(LogKind.ROUTE, reason, host) for mark, reason in _ROUTE_REASONS if mark in text), None)
+
+
+def _slow_request(message: str) -> Statement | None:
+    return Statement(LogKind.STALLED, REQUESTS) if "Internal subscription on " in message else None
+
+
+def _denied(message: str) -> Statement | None:
+    denied = _DENIED.search(message)
+    if denied is None:
+        return None
+    what = "publish" if denied["what"] == "Publish" else "subscribe"
+    return Statement(LogKind.CLIENT_DENIED, f"{what} to {denied['subject']}", denied["program"] or denied["user"] or "")
+
+
+def _cluster_ready(message: str) -> Statement | None:
+    return None if _NOT_YET.search(message) else Statement(LineKind.QUORUM)
+
+
+def _failed_store(message: str) -> Statement | None:
+    # a JWT is in the resolver's directory, and open files are missing for connections too
+    reason = None if ".jwt: " in message else store_reason(message)
+    return None if reason is None or reason is FatalReason.OPEN_FILES else Statement(LogKind.STORE, reason)
+
+
+def _refused_reload(message: str) -> Statement:
+    refused = _REFUSED_RELOAD.search(message)
+    return Statement(LogKind.RELOAD, refused[1].strip() if refused else "")
+
+
+def _failed_bucket(message: str) -> Statement:
+    found = _BUCKET.search(message) or _BUCKET_FIELD.search(message)
+    return Statement(LogKind.BUCKET, found[1].removeprefix("KV_") if found else "")
+
+
+def _no_jetstream(message: str) -> Statement | None:
+    if "not enabled for account" not in message and not re.search(r"err_code\D{0,4}10039", message):
+        return None
+    key = _ACCOUNT_KEY.search(message)
+    name = None if key else _ACCOUNT_NAME.search(message)
+    return Statement(LogKind.ACCOUNT, key[0] if key else name[1] if name else "")
+
+
+def _failed_dial(message: str) -> Statement:
+    dialled = _DIALLED.search(message)
+    reason = "TLS" if "tls:" in message or "x509:" in message else "unreachable"
+    return Statement(LogKind.ROUTE, reason, dialled[1] if dialled else "")
+
+
+def _deadline(message: str) -> Statement | None:
+    return None if any(each in message for each in _OTHER_DEADLINE) else Statement(LogKind.QUORUM)
+
+
+_STREAM: Final = r"'([^']{1,255} > [^']{1,510})'"
+
+MESSAGES: Final = (
+    Message(LogKind.STALLED, ("Readloop processing time",), on_routes=True),
+    Message(_slow_request, (" took too long: ",), on_routes=True),
+    Message(
+        _of_route,
+        ("luster name", "has a duplicate name", "Route Error", "handshake error", "uthentication error",
+         "uthentication timeout", "Unable to lookup account", "Mismatch route pool size",
+         "connection closed: Read Error", "connection closed: Write Error", "connection closed: Stale Connection",
+         "connection closed: Slow Consumer"),
+        on_routes=True,
+    ),
+    Message(_of_tls_client, ("TLS handshake error",), is_final=True),
+    Message(_denied, ("Publish Violation", "Subscription Violation")),
+    Message(
+        _fatal,
+        ("FTL", "fatal", "panic: ", "nats-server: ", "Can't start JetStream", "Error listening on ",
+         "Unable to listen for ", "OOM killer", "oom-kill"),
+    ),
+    Message(LineKind.STARTED, ("Starting nats-server",)),
+    Message(LineKind.READY, ("Server is ready",)),
+    Message(LineKind.STOPPED, ("Initiating Shutdown", "Server Exiting")),
+    Message(LineKind.LEADERLESS, ("no metadata leader",)),
+    Message(LineKind.META_LEADER, ("new metadata leader", "cluster metadata leader")),
+    Message(LineKind.NEW_META_GROUP, ("JetStream cluster bootstrapping",)),
+    Message(LineKind.KNOWN_META_GROUP, ("JetStream cluster recovering state",)),
+    Message(LineKind.RELOADED, ("Reloaded server configuration",)),
+    Message(LogKind.ORIGIN, ("websocket handshake error: origin not allowed",)),
+    Message(LogKind.REQUESTS, ("queue limit reached",), r"JetStream API (?:info )?queue limit reached"),
+    Message(_cluster_ready, ("Cluster ready", "Symphony ready")),
+    Message(LineKind.STORE, ("Store Directory: ",), r'Store Directory: +\\?"([^"\\]{1,4096})\\?"'),
+    Message(LineKind.NAMED, ("Name:   ",), r"(?:^|\s)Name: {3,}(\S{1,255})"),
+    Message(LogKind.UNSUPPORTED, ("Detected unsupported stream",), f"Detected unsupported stream {_STREAM}"),
+    Message(_failed_store, ("ermission denied", "ead-only file system", "nput/output error", "operation not permitted",
+                            "storage directory is not ", "no space left on device", "disk quota exceeded",
+                            " file handle")),
+    Message(LogKind.FILES, ("too many open files",)),
+    Message(_refused_reload, ("Failed to reload server configuration",)),
+    Message(LogKind.STREAM_DELETED, ("Detected orphaned ",), f"orphaned (?:stream|durable consumer) {_STREAM}",
+            is_final=True),
+    Message(_unstored_jwt, (".jwt: ", "jwt store is full"), is_final=True),
+    Message(_failed_bucket, ("ailed to create KV",)),
+    Message(_no_jetstream, ("not enabled for account", "10039")),
+    Message(_failed_dial, ("Error trying to connect to route",)),
+    Message(
+        LogKind.QUORUM,
+        ("JetStream system temporarily unavailable", "has NO quorum, stalled",
+         "not established contact with a meta leader", "Waiting for routing to be established"),
+    ),
+    Message(_deadline, ("context deadline exceeded",)),
+)  # fmt: skip
+"""All messages that are read. The first row that matches a line decides."""
+
+_AS_BYTES: Final = ('"MESSAGE":[', '"MESSAGE" : [')
+"""The journal writes a message with control characters as numbers, among which no fragment can be found."""
+
+
+def fragments_of(messages: Iterable[Message]) -> tuple[bytes, ...]:
+    """Return the fewest fragments that find all lines of these messages."""
+    every = dict.fromkeys([*(fragment for each in messages for fragment in each.fragments), *_AS_BYTES])
+    return tuple(each.encode() for each in every if not any(other != each and other in each for other in every))
+
+
+_FRAGMENTS: Final = fragments_of(MESSAGES)
+
+
+def finder(data: bytes) -> re.Pattern[bytes] | None:
+    """Return what finds the lines that can matter in these bytes; ``None`` where there are none.
+
+    A plain search for each fragment is far faster than one for all of them: most bytes hold none.
+    """
+    present = tuple(fragment for fragment in _FRAGMENTS if fragment in data)
+    return _alternatives(present) if present else None
+
+
+@lru_cache(maxsize=256)
+def _alternatives(fragments: tuple[bytes, ...]) -> re.Pattern[bytes]:
+    return re.compile(b"|".join(map(re.escape, fragments)))
+
+
+def read_message(message: str) -> Statement | None:
+    """Return what a message states, or ``None`` if no row knows it. Debug and trace lines do not count."""
+    start = message[:_START]
+    if "[DBG]" in start or "[TRC]" in start or ("level" in start and _QUIET_LEVEL.search(start)):
+        return None
+    is_route = " - rid:" in message and _RID.search(message) is not None
+    for fragment, row in _rows(is_route=is_route):
+        if fragment in message and ((statement := row.read(message)) is not None or row.is_final):
+            return statement
+    return None
+
+
+@cache
+def _rows(*, is_route: bool) -> tuple[tuple[str, Message], ...]:
+    """Return each fragment with its row: one flat loop is several times as fast as a loop for each row."""
+    return tuple((fragment, row) for row in MESSAGES if row.on_routes or not is_route for fragment in row.fragments)

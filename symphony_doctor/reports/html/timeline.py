@@ -34,6 +34,7 @@ MOMENT_WORDS: Final = {
     MomentKind.FATAL: "server stopped with a fatal error",
     MomentKind.STORE: "store not usable",
     MomentKind.UNSUPPORTED: "stream not supported",
+    MomentKind.OTHER: "complaint in the log",
 }
 _CALM: Final = frozenset({MomentKind.STARTED, MomentKind.RELOADED, MomentKind.QUORUM_REACHED})
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from symphony_doctor.formats.logs import messages
 from symphony_doctor.formats.logs.digest import MAX_TEXT, LogDigest
 from symphony_doctor.formats.logs.lines import Clock
 from symphony_doctor.model.log import NEW_META_GROUP, Log, LogEvent, LogKind
@@ -271,3 +272,25 @@ def test_as_many_streams_as_there_are_take_little_memory() -> None:
     text = "".join(stamped(at, BEGIN.format(f"A > {at}")) for at in range(1000))
     (log,) = digest(text)
     assert log.loading == tuple(f"A > {at}" for at in range(984, 1000))
+
+
+def test_a_new_message_needs_only_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = (*messages.MESSAGES, messages.Message("slow-disk", ("Slow disk",), r"Slow disk: (\S+)"))
+    monkeypatch.setattr(messages, "MESSAGES", table)
+    monkeypatch.setattr(messages, "_FRAGMENTS", messages.fragments_of(table))
+    monkeypatch.setattr(messages, "_rows", messages._rows.__wrapped__)
+    event = only(stamped(0, "Slow disk: sda") + stamped(1, "Slow disk") + stamped(2, "Slow disk: sda"), LogKind.OTHER)
+    assert (event.about, event.peer, event.count) == ("slow-disk", "sda", 2)
+    (log,) = digest("".join(stamped(at, f"Slow disk: sd{at}") for at in range(100)))
+    assert {each.about for each in log.events} == {"slow-disk"}
+
+
+def test_the_search_finds_every_fragment_of_the_table() -> None:
+    fragments = [fragment for row in messages.MESSAGES for fragment in row.fragments]
+    assert [each for each in fragments if messages.finder(each.encode()) is None] == []
+
+
+@pytest.mark.parametrize("error", ["no space left on device", "disk quota exceeded", "stale NFS file handle"])
+def test_a_store_that_is_full_or_stale_is_read_from_the_log(error: str) -> None:
+    event = only(stamped(0, f"JetStream failed to store a msg: write /s/jetstream/1.blk: {error}"), LogKind.STORE)
+    assert (event.about, event.error) == (messages.fatal_reason(error), error)

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, read_line
 from symphony_doctor.formats.logs.messages import LineKind, Statement, finder, read_message, route_marks
+from symphony_doctor.model.log import LogKind
 
 UTC_CLOCK = Clock(UTC, datetime(2026, 11, 25, 23, 0, tzinfo=UTC).timestamp())
 AT = datetime(2026, 11, 25, 22, 23, 14, tzinfo=UTC).timestamp()
@@ -150,60 +151,60 @@ def test_a_line_is_cut() -> None:
         ('msg="Cluster ready" clusterName=c', Statement(LineKind.QUORUM)),
         ("Symphony ready url=nats://10.0.0.1:4222", Statement(LineKind.QUORUM)),
         ("waiting until Cluster ready", None),
-        ("JetStream system temporarily unavailable", Statement(LineKind.QUORUM_WAIT)),
-        ("retry: context deadline exceeded", Statement(LineKind.QUORUM_WAIT)),
+        ("JetStream system temporarily unavailable", Statement(LogKind.QUORUM)),
+        ("retry: context deadline exceeded", Statement(LogKind.QUORUM)),
         ('Get "https://login.example.com": context deadline exceeded', None),
-        ("JetStream cluster stream 'A > KV_x' has NO quorum, stalled", Statement(LineKind.QUORUM_WAIT)),
-        ("JetStream has not established contact with a meta leader", Statement(LineKind.QUORUM_WAIT)),
-        ("Waiting for routing to be established...", Statement(LineKind.QUORUM_WAIT)),
-        (f"account={KEY}: jetstream not enabled for account (err_code 10039)", Statement(LineKind.NO_JETSTREAM, KEY)),
-        ("account=alice err_code=10039", Statement(LineKind.NO_JETSTREAM, "alice")),
-        ("jetstream not enabled for account (err_code 10039)", Statement(LineKind.NO_JETSTREAM)),
-        ('{"err_code":10039}', Statement(LineKind.NO_JETSTREAM)),
+        ("JetStream cluster stream 'A > KV_x' has NO quorum, stalled", Statement(LogKind.QUORUM)),
+        ("JetStream has not established contact with a meta leader", Statement(LogKind.QUORUM)),
+        ("Waiting for routing to be established...", Statement(LogKind.QUORUM)),
+        (f"account={KEY}: jetstream not enabled for account (err_code 10039)", Statement(LogKind.ACCOUNT, KEY)),
+        ("account=alice err_code=10039", Statement(LogKind.ACCOUNT, "alice")),
+        ("jetstream not enabled for account (err_code 10039)", Statement(LogKind.ACCOUNT)),
+        ('{"err_code":10039}', Statement(LogKind.ACCOUNT)),
         ("connected to 127.0.0.1:10039", None),
-        ("failed to create KV roles … context deadline exceeded", Statement(LineKind.BUCKET_FAILED, "roles")),
-        ('failed to create KV bucket "jobs": timeout', Statement(LineKind.BUCKET_FAILED, "jobs")),
-        ("failed to create KV: context deadline exceeded", Statement(LineKind.BUCKET_FAILED)),
-        ("Failed to create KV bucket=KV_jobs err=timeout", Statement(LineKind.BUCKET_FAILED, "jobs")),
+        ("failed to create KV roles … context deadline exceeded", Statement(LogKind.BUCKET, "roles")),
+        ('failed to create KV bucket "jobs": timeout', Statement(LogKind.BUCKET, "jobs")),
+        ("failed to create KV: context deadline exceeded", Statement(LogKind.BUCKET)),
+        ("Failed to create KV bucket=KV_jobs err=timeout", Statement(LogKind.BUCKET, "jobs")),
         (
             "Error trying to connect to route (attempt 7): dial tcp 10.0.0.2:6222: connect: connection refused",
-            Statement(LineKind.ROUTE_ERROR, "unreachable", "10.0.0.2:6222"),
+            Statement(LogKind.ROUTE, "unreachable", "10.0.0.2:6222"),
         ),
         (
             "Error trying to connect to route (attempt 1): dial tcp: lookup node2.example.com: no such host",
-            Statement(LineKind.ROUTE_ERROR, "unreachable", "node2.example.com"),
+            Statement(LogKind.ROUTE, "unreachable", "node2.example.com"),
         ),
         (
             "Error trying to connect to route (attempt 1): dial tcp [::1]:6222: connect: connection refused",
-            Statement(LineKind.ROUTE_ERROR, "unreachable", "[::1]:6222"),
+            Statement(LogKind.ROUTE, "unreachable", "[::1]:6222"),
         ),
         (
             '10.0.0.2:51234 - rid:9 - Rejecting connection, cluster name "b" does not match "a"',
-            Statement(LineKind.ROUTE_ERROR, "cluster name", "10.0.0.2"),
+            Statement(LogKind.ROUTE, "cluster name", "10.0.0.2"),
         ),
         (
             "10.0.0.2:6222 - rid:9 - cluster name from remote server conflicts",
-            Statement(LineKind.ROUTE_ERROR, "cluster name", "10.0.0.2"),
+            Statement(LogKind.ROUTE, "cluster name", "10.0.0.2"),
         ),
         (
             '10.0.0.2:6222 - rid:9 - Remote server has a duplicate name: "node1"',
-            Statement(LineKind.ROUTE_ERROR, "server name", "10.0.0.2"),
+            Statement(LogKind.ROUTE, "server name", "10.0.0.2"),
         ),
         (
             "10.0.0.2:6222 - rid:9 - TLS route handshake error: remote error: tls: bad certificate",
-            Statement(LineKind.ROUTE_ERROR, "TLS", "10.0.0.2"),
+            Statement(LogKind.ROUTE, "TLS", "10.0.0.2"),
         ),
         (
             "10.0.0.2:6222 - rid:9 - authentication error",
-            Statement(LineKind.ROUTE_ERROR, "authorization", "10.0.0.2"),
+            Statement(LogKind.ROUTE, "authorization", "10.0.0.2"),
         ),
         (
             "10.0.0.2:6222 - rid:9 - Route Error 'Authorization Violation'",
-            Statement(LineKind.ROUTE_ERROR, "authorization", "10.0.0.2"),
+            Statement(LogKind.ROUTE, "authorization", "10.0.0.2"),
         ),
         (
             f"10.0.0.2:6222 - rid:9 - Route Error 'Unable to lookup account \"{KEY}\": not found'",
-            Statement(LineKind.ROUTE_ERROR, "account", "10.0.0.2"),
+            Statement(LogKind.ROUTE, "account", "10.0.0.2"),
         ),
         ("10.0.0.9:6222 - rid:9 - TLS route handshake error: EOF", None),
         ("10.0.0.9:6222 - rid:9 - TLS route handshake error: tls: client didn't provide a certificate", None),
