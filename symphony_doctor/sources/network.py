@@ -21,7 +21,6 @@ from symphony_doctor.sources import http, ports
 from symphony_doctor.sources.deadline import Deadline, format_address
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats import info
-from symphony_doctor.sources.nats.client_import import import_client
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.finder import ServerFinder, brief
 from symphony_doctor.sources.nats.greetings import Greetings, unreachable_address
@@ -206,7 +205,6 @@ class _Network:
         ):
             self.found += [each async for each in self._finder.results()]
             return
-        import_client()
         from symphony_doctor.sources.nats.access import ServerQuery, Users  # noqa: PLC0415 - it imports the client
 
         def verified(user: Credentials) -> Credentials:
