@@ -17,13 +17,12 @@ from symphony_doctor.api import Check
 from symphony_doctor.engine.load import load
 from symphony_doctor.engine.providers import installed_providers
 from symphony_doctor.formats.inventory import schema
-from symphony_doctor.reports.check_list import TRANSIENT, because_words, list_checks, needs_words
+from symphony_doctor.reports.check_list import TRANSIENT, because_words, needs_words
 from tools.evidence_fields import reference
 from tools.generated import ROOT, write_stale
 from tools.proofs import PROOFS, Proof
 
 DOCS = ROOT / "docs"
-LIST = ROOT / "symphony_doctor/engine/built_in_checks.py"
 TITLES = {"fault": "Fault", "absent": "Absent", "near_miss": "Near miss"}
 PARTS = {
     "troubleshooting": ("Troubleshooting", "Problem", "Checks"),
@@ -35,17 +34,6 @@ PARTS = {
 Entries = dict[str, list[dict[str, str | list[str]]]]
 
 _GENERATED = "<!-- Written by tools/make_docs.py: change the rules, the tests or the entries, and run it again. -->"
-_LIST = '''\
-"""The output of ``checks list`` for the built-in checks, which are not imported for it.
-
-Written by tools/make_docs.py: change the checks, and run it again.
-"""
-
-# ruff: noqa: E501
-
-TABLE = """\\
-{}"""
-'''
 _REFERENCE = "<!-- Written by tools/make_docs.py from the docstrings of the model: change those, and run it again. -->"
 _PROOFS = (
     "Every check has three kinds of tests. A *fault* test creates the fault on a real cluster or in real files, and "
@@ -78,7 +66,6 @@ def documents(checks: Sequence[Check]) -> dict[Path, str]:
         DOCS / "rules.md": rules_page(checks),
         DOCS / "writing-a-check.md": writing_page((DOCS / "writing-a-check.md").read_text(encoding="utf-8")),
         DOCS / "troubleshooting.md": troubleshooting_page(checks, specification_entries()),
-        LIST: _LIST.format(list_checks(checks)),
     }
 
 

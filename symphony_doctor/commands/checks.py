@@ -10,7 +10,6 @@ import click
 
 from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.engine.providers import has_only_built_in
 from symphony_doctor.formats.patterns import lazy_pattern
 
 _CODE: Final = lazy_pattern(r"[A-Za-z]+[0-9]+")
@@ -53,11 +52,6 @@ def command() -> None:
 @click.option("-v", "--verbose", is_flag=True, help="Also show the origin and required evidence of each check.")
 def list_(checks_directories: tuple[Path, ...], verbose: bool) -> None:
     """List all checks with code, name and severity."""
-    if has_only_built_in() and not checks_directories and not verbose:
-        from symphony_doctor.engine.built_in_checks import TABLE
-
-        click.echo(TABLE)
-        return
     from symphony_doctor.reports.check_list import list_checks
     from symphony_doctor.workflows.rules import load_rules, not_loaded
 

@@ -78,8 +78,3 @@ def directory_provider(directory: Path) -> Provider:
     resolved = directory.resolve()
     digest = hashlib.sha256(str(resolved).encode()).hexdigest()[:12]
     return Provider(f"_symphony_doctor_checks_{digest}", str(directory), resolved)
-
-
-def has_only_built_in() -> bool:
-    """Tell whether the built-in rules are the only installed ones."""
-    return [each.module for each in installed_providers()] == [GROUP]

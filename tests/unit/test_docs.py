@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.api import Check
-from symphony_doctor.engine.built_in_checks import TABLE
 from symphony_doctor.engine.load import load_actions
-from symphony_doctor.reports.check_list import explain_check, list_checks
+from symphony_doctor.reports.check_list import explain_check
 from symphony_doctor.workflows.repair import BUILTIN
 
 from .tools import ROOT, tool
@@ -36,12 +35,6 @@ def documents() -> dict[Path, str]:
 
 
 CODES = sorted(checks())
-
-
-def test_the_list_of_built_in_checks_is_up_to_date() -> None:
-    path = ROOT / "symphony_doctor/engine/built_in_checks.py"
-    assert path.read_text(encoding="utf-8") == documents()[path]
-    assert list_checks(checks().values()) == TABLE
 
 
 @pytest.mark.parametrize("name", ["rules.md", "troubleshooting.md", "writing-a-check.md"])

@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor import api
 from symphony_doctor.engine.load import Loaded, LoadFailure, load
-from symphony_doctor.engine.providers import GROUP, Provider, directory_provider, has_only_built_in, installed_providers
+from symphony_doctor.engine.providers import GROUP, Provider, directory_provider, installed_providers
 
 RULE = '''
 from symphony_doctor.api import Kind, Severity, check
@@ -264,4 +264,3 @@ def test_an_entry_point_of_someone_else_called_builtin_is_not_first(site: Path) 
 
     assert found[0].module == GROUP
     assert Provider("aaa_rules", "aaa-rules 1.0") in found[1:]
-    assert not has_only_built_in()
