@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import struct
+import gzip
+import io
 import tarfile
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import IO, Final
 
 from msgspec.structs import replace
@@ -38,7 +39,7 @@ LEVEL: Final = 6
 def fit(
     needed: Iterable[BundleFile], wanted: Iterable[BundleFile], limit: int
 ) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
-    """Choose what fits in a bundle of so many bytes; raise ``InputError`` where what is needed does not."""
+    """Select the files that fit into ``limit`` bytes. Raises ``InputError`` if the ``needed`` ones do not fit."""
     files, rest, omitted = list(needed), list(wanted), []
     if _END + sum(len(each.content) + _HEADER for each in (*files, *rest)) <= limit:
         # it fits as it is, so nothing need be packed to see that it does
@@ -140,37 +141,14 @@ def complete(manifest: Manifest, files: Iterable[BundleFile], known: Secrets) ->
     return manifest, [BundleFile(MANIFEST, to_json(Manifest, manifest)), *every]
 
 
-def pack(
-    file: IO[bytes], files: Iterable[BundleFile], made_at: float, compressed: Mapping[BundleFile, bytes] | None = None
-) -> None:
-    """Write the files as a .tar.gz. ``compressed`` has the result of ``compress`` for those that were ready early.
-
-    The manifest is the first file and the last one to be known, so each file is compressed by itself. Together they
-    are one gzip stream (RFC 1952), as pigz writes it.
-    """
-    file.write(_GZIP_HEADER.pack(b"\x1f\x8b", zlib.DEFLATED, 0, int(made_at), 0, _UNKNOWN_SYSTEM))
-    checksum = size = 0
-    for each in files:
-        member = _member(each, made_at)
-        checksum, size = zlib.crc32(member, checksum), size + len(member)
-        file.write((compressed or {}).get(each) or compress(each, made_at))
-    end = bytes(2 * tarfile.BLOCKSIZE + -(size + 2 * tarfile.BLOCKSIZE) % tarfile.RECORDSIZE)
-    file.write(zlib.compress(end, LEVEL, -zlib.MAX_WBITS))
-    file.write(_GZIP_TRAILER.pack(zlib.crc32(end, checksum), (size + len(end)) % 2**32))
-
-
-_GZIP_HEADER: Final = struct.Struct("<2sBBIBB")
-_GZIP_TRAILER: Final = struct.Struct("<II")
-_UNKNOWN_SYSTEM: Final = 255
-
-
-def compress(file: BundleFile, made_at: float) -> bytes:
-    """Return a file with its tar header as deflate blocks, which others can precede and follow."""
-    compressor = zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
-    return compressor.compress(_member(file, made_at)) + compressor.flush(zlib.Z_SYNC_FLUSH)
-
-
-def _member(file: BundleFile, made_at: float) -> bytes:
-    header = tarfile.TarInfo(file.name)
-    header.size, header.mode, header.mtime = len(file.content), 0o600, int(made_at)
-    return b"".join((header.tobuf(tarfile.PAX_FORMAT), file.content, bytes(-header.size % tarfile.BLOCKSIZE)))
+def pack(file: IO[bytes], files: Iterable[BundleFile], made_at: float) -> None:
+    """Write the files as a .tar.gz, dated ``made_at`` (Unix seconds)."""
+    with (
+        # without the empty name, the header would contain the name of the temporary file
+        gzip.GzipFile(filename="", mode="wb", compresslevel=LEVEL, fileobj=file, mtime=int(made_at)) as packed,
+        tarfile.open(fileobj=packed, mode="w", format=tarfile.PAX_FORMAT) as archive,
+    ):
+        for each in files:
+            member = tarfile.TarInfo(each.name)
+            member.size, member.mode, member.mtime = len(each.content), 0o600, int(made_at)
+            archive.addfile(member, io.BytesIO(each.content))

@@ -9,7 +9,6 @@ import re
 import socket
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -33,7 +32,7 @@ from symphony_doctor.bundles.manifest import (
 )
 from symphony_doctor.bundles.mask_report import mask_report
 from symphony_doctor.bundles.readable_files import node_folders, readable_files, server_folders
-from symphony_doctor.bundles.write import clean, complete, compress, fit, pack
+from symphony_doctor.bundles.write import clean, complete, fit, pack
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import os_error_message, replace_file
 from symphony_doctor.engine.diagnose import coverage, diagnose
@@ -63,7 +62,6 @@ from symphony_doctor.workflows.diagnose import printed
 from symphony_doctor.workflows.gather import cluster_of, gather
 from symphony_doctor.workflows.next_command import credentials_command
 from symphony_doctor.workflows.rules import load_rules, not_loaded
-from symphony_doctor.workflows.second_core import on_second_core
 
 if TYPE_CHECKING:
     from symphony_doctor.bundles.pseudonyms import Pseudonyms
@@ -173,18 +171,12 @@ def file_name(host: str, made_at: float) -> str:
     return f"symphony-bundle-{name}-{datetime.fromtimestamp(made_at, UTC):%Y%m%dT%H%M%SZ}.tar.gz"
 
 
-def write_bundle(
-    path: Path,
-    manifest: Manifest,
-    files: Iterable[BundleFile],
-    known: Secrets,
-    compressed: Mapping[BundleFile, bytes] | None = None,
-) -> Manifest:
+def write_bundle(path: Path, manifest: Manifest, files: Iterable[BundleFile], known: Secrets) -> Manifest:
     """Write files that ``clean`` gave, for their owner alone; return the manifest as written. Raises ``InputError``."""
     manifest, every = complete(manifest, files, known)
     try:
         with replace_file(path) as file:
-            pack(file, every, manifest.made_at, compressed)
+            pack(file, every, manifest.made_at)
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
@@ -256,16 +248,11 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
     told = names.of(snapshot) if names is not None else snapshot
     cluster = cluster_of(snapshot)
     shown = cluster_of(told) if names is not None else cluster
-    with on_second_core(partial(render_reports, shown, request.judging, known)) as reports:
-        from symphony_doctor.reports.html.page import load_templates
-
-        load_templates()
-        # before the reports are searched: logs can contain secrets that were unknown so far
-        texts = [*readable_texts(cluster, answers, logs, wish.since, known, shown, names)]
-        needed, omitted_snapshot = clean([BundleFile(SNAPSHOT, to_json(Snapshot, told))], known)
-        texts, omitted_texts = clean(texts, known)
-        compressed = {each: compress(each, snapshot.observed_at) for each in (*needed, *texts)}
-        report, as_json, as_text = reports()
+    report, as_json, as_text = render_reports(shown, request.judging, known)
+    # before the reports are searched: logs can contain secrets that were unknown so far
+    texts = [*readable_texts(cluster, answers, logs, wish.since, known, shown, names)]
+    needed, omitted_snapshot = clean([BundleFile(SNAPSHOT, to_json(Snapshot, told))], known)
+    texts, omitted_texts = clean(texts, known)
     findings, omitted_findings = clean([as_json], known)
     pages, omitted_pages = clean([as_text, _report_file(REPORT_HTML, "html", report)], known)
     needed, wanted = [*needed, *findings], [*pages, *texts]
@@ -285,7 +272,7 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
         directories=tuple(map(show, _places(request))),
     )
     path = output if output is not None else Path(file_name(show(host), snapshot.observed_at))
-    written = write_bundle(path, manifest, files, known, compressed)
+    written = write_bundle(path, manifest, files, known)
     mapped = write_names(path, names.mapping, os.environ) if names is not None else None
     lacking = (*lacking_lines(coverage(cluster), cluster.unseen), *_not_collected(cluster, request))
     return WrittenBundle(path, written, mapped, tuple(map(known.redact, lacking)))

@@ -59,12 +59,6 @@ def to_html(report: Report) -> str:
     )
 
 
-def load_templates() -> None:
-    """Compile the templates, which takes as long as to render 10,000 streams. ``to_html`` does it where needed."""
-    for name in ("page.html.j2", "page-findings.html.j2", "page-cluster.html.j2"):
-        _environment().get_template(name)
-
-
 @cache
 def _environment() -> Environment:
     """Return the templates: every value in them is made harmless and escaped, wherever it stands."""

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 import re
+import subprocess
 import tarfile
-import zlib
 from hashlib import sha256
 from pathlib import Path
 
@@ -26,7 +25,7 @@ from symphony_doctor.bundles.manifest import (
     to_json,
 )
 from symphony_doctor.bundles.mask_report import mask_report
-from symphony_doctor.bundles.write import compress, fit, pack
+from symphony_doctor.bundles.write import fit, pack
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.nats.nkey import Kind, encode_seed
 from symphony_doctor.secrets.redaction import Secrets
@@ -50,21 +49,18 @@ def test_of_several_seeds_the_one_in_most_files_makes_the_key() -> None:
     assert bundle_key([ONE, TWO]) == bundle_key([TWO, ONE]) == bundle_key([f"{ONE} {TWO}"]) == bundle_key([TWO])
 
 
-@pytest.mark.parametrize("size", [0, 1, 511, 512, 8704, 9216, 300_000])
-def test_files_that_were_compressed_apart_are_one_gzip_stream_of_a_usual_tar(size: int) -> None:
+@pytest.mark.parametrize("size", [0, 511, 300_000])
+def test_tar_unpacks_a_bundle(size: int, tmp_path: Path) -> None:
     files = [BundleFile("a.txt", b"a" * size), BundleFile(f"nodes/{'n' * 120}/b.txt", b"b" * size)]
-    usual, packed = io.BytesIO(), io.BytesIO()
-    with tarfile.open(fileobj=usual, mode="w|", format=tarfile.PAX_FORMAT) as archive:
-        for each in files:
-            member = tarfile.TarInfo(each.name)
-            member.size, member.mode, member.mtime = size, 0o600, 7
-            archive.addfile(member, io.BytesIO(each.content))
+    path = tmp_path / "temporary-name"
+    with path.open("wb") as file:
+        pack(file, files, 7.5)
 
-    pack(packed, files, 7.5, {files[1]: compress(files[1], 7.5)})
+    subprocess.run(["tar", "-xzf", path], cwd=tmp_path, check=True)
 
-    stream = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16)
-    assert stream.decompress(packed.getvalue()) == usual.getvalue()
-    assert (stream.eof, stream.unused_data) == (True, b"")
+    assert [BundleFile(each.name, (tmp_path / each.name).read_bytes()) for each in files] == files
+    assert (tmp_path / "a.txt").stat().st_mtime == 7
+    assert b"temporary-name" not in path.read_bytes()
 
 
 def test_a_bundle_is_an_archive_that_starts_with_its_manifest(tmp_path: Path) -> None:
