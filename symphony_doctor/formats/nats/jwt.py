@@ -13,7 +13,6 @@ from enum import StrEnum
 from typing import Any, Final, NoReturn
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.nkey import Kind
@@ -221,18 +220,6 @@ class Jwt(Struct, frozen=True, kw_only=True):
         return f"Jwt({self.kind} {self.subject})"
 
 
-class Signed(Struct, frozen=True):
-    """The signature of a JWT: the issuer's public key, the bytes that it signed, and 64 bytes of signature."""
-
-    issuer: str
-    message: bytes
-    signature: bytes
-
-    def __repr__(self) -> str:
-        """Name it without its bytes: a user's are a secret."""
-        return f"Signed(by {self.issuer})"
-
-
 _ALPHABET: Final = re.compile(r"[A-Za-z0-9_\-\r\n]*")
 _DECORATED: Final = re.compile(r"[\w\-.=]+")
 _RULE: Final = "---"
@@ -269,12 +256,6 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
 
     With `kind`, a JWT of another kind is WRONG_TYPE. Raises JwtError and nothing else.
     """
-    jwt, signed = decode_unverified(text, kind)
-    return replace(jwt, signature_valid=nkey.verify(signed.issuer, signed.message, signed.signature))
-
-
-def decode_unverified(text: str | bytes, kind: str | None = None) -> tuple[Jwt, Signed]:
-    """Do as ``decode``, but leave the signature to the caller: `signature_valid` is false."""
     token = _token(text)
     chunks = token.split(".")
     if len(chunks) != 3:  # noqa: PLR2004 - header, claims, signature
@@ -289,7 +270,7 @@ def decode_unverified(text: str | bytes, kind: str | None = None) -> tuple[Jwt, 
     signed = token[: len(chunks[0]) + 1 + len(chunks[1])] if version > 1 else chunks[1]
     subject, issuer = _identities(claims, found)
     signature = _signature(chunks[2])
-    jwt = Jwt(
+    return Jwt(
         kind=found,
         version=version,
         subject=subject,
@@ -299,11 +280,10 @@ def decode_unverified(text: str | bytes, kind: str | None = None) -> tuple[Jwt, 
         issued_at=read_integer(claims, "iat") or None,
         expires_at=read_integer(claims, "exp") or None,
         not_before=read_integer(claims, "nbf") or None,
-        signature_valid=False,
+        signature_valid=nkey.verify(issuer, signed.encode(), signature),
         text=token,
         **_specific(found, claims, nats),
     )
-    return jwt, Signed(issuer, signed.encode(), signature)
 
 
 def peek_kind(text: str) -> str | None:

@@ -194,19 +194,10 @@ def _verify_key(public: str) -> VerifyKey:
     """Return the key that verifies: all accounts of a cluster have the same few issuers."""
     from nacl.signing import VerifyKey  # noqa: PLC0415 - only where needed: see the module's docstring
 
-    raw = signing_key(public)
-    if raw is None:
+    key = decode(public)
+    if key.is_seed or key.kind is Kind.CURVE:
         raise NkeyError("not a key that verifies signatures")
-    return VerifyKey(raw)
-
-
-def signing_key(public: str) -> bytes | None:
-    """Return the 32 bytes of a public key that verifies signatures; ``None`` for any other text."""
-    try:
-        key = decode(public)
-    except NkeyError:
-        return None
-    return None if key.is_seed or key.kind is Kind.CURVE else key.raw
+    return VerifyKey(key.raw)
 
 
 def create_seed(kind: Kind) -> str:

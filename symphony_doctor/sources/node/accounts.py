@@ -23,9 +23,6 @@ SMALL_LIMIT: Final = 1024 * 1024
 _DELETED: Final = ".jwt.deleted"
 _MOST_DELETED: Final = 200
 
-_MANY: Final = 600
-"""JWTs from which on a process for their signatures is worth its start."""
-
 
 class ResolverDirectory(PartialRead):
     """The accounts of a resolver's directory: their names first, all at once, and then each JWT by name.
@@ -84,8 +81,7 @@ class ResolverDirectory(PartialRead):
             for name in self._names.value
             if name not in self._left_out and (name not in known or _is_late(known[name]))
         ]
-        contents = self._contents(mine, wanted)
-        for name, found in contents if len(wanted) < _MANY else self._read_token.prepare(contents):
+        for name, found in self._contents(mine, wanted):
             known[name] = self._account_file(name, found)
         doubtful = {name: file for name, file in known.items() if _is_doubtful(file)}
         if doubtful:

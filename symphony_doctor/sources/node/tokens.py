@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import lru_cache
 
-from msgspec.structs import replace
-
-from symphony_doctor.formats.nats.jwt import JetStreamLimits, Jwt, JwtError, Signed, decode, decode_unverified
-from symphony_doctor.model.evidence import Evidence, Seen
+from symphony_doctor.formats.nats.jwt import JetStreamLimits, Jwt, JwtError, decode
 from symphony_doctor.model.identity import Flaw, Tier, Token
 from symphony_doctor.sources.node.stream_configs import Interner
 
@@ -30,23 +26,6 @@ class TokenReader:
         if found is None:
             found = self._known[digest] = _read(data)
         return found
-
-    def prepare(self, files: Iterable[tuple[str, Evidence[bytes]]]) -> Iterator[tuple[str, Evidence[bytes]]]:
-        """Yield many files in any order, each once its JWT is known here. A second process verifies the signatures."""
-        from symphony_doctor.sources.node.signatures import verify_all  # noqa: PLC0415 - only for large clusters
-
-        def unverified() -> Iterator[tuple[tuple[str, Evidence[bytes], bytes, Jwt | None], Signed | None]]:
-            for name, file in files:
-                digest, jwt, signed = b"", None, None
-                if isinstance(file, Seen) and (digest := _digest(file.value)) not in self._known:
-                    with suppress(JwtError):
-                        jwt, signed = decode_unverified(file.value)
-                yield (name, file, digest, jwt), signed
-
-        for (name, file, digest, jwt), is_valid in verify_all(unverified()):
-            if jwt is not None:
-                self._known[digest] = token_of(replace(jwt, signature_valid=is_valid))
-            yield name, file
 
 
 def _digest(data: bytes) -> bytes:
