@@ -28,8 +28,7 @@ from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SCHEME, SshHost, is_remote
 
 if TYPE_CHECKING:
-    from symphony_doctor.formats.inventory import Choice, NodeTable
-    from symphony_doctor.formats.toml_places import TomlPath
+    from symphony_doctor.formats.inventory import Choice, NodeTable, TomlPath
 
 
 def no_cluster_error(loaded_inventory: LoadedInventory | None) -> str:
@@ -165,7 +164,7 @@ class LoadedInventory(Struct, frozen=True):
 
 
 def load_inventory(inventory: Path | None, profile: str | None, *, none: bool) -> LoadedInventory | None:
-    """Read the inventory that is named or found; raises ``UsageError`` or ``InputError`` with line and column."""
+    """Read the inventory that is named or found; raises ``UsageError`` or ``InputError`` with the key path."""
     if none and (inventory is not None or profile is not None):
         raise UsageError("--no-inventory cannot be used with --inventory or --profile")
     path, how = inventory, "named"
@@ -205,7 +204,7 @@ class InventoryTargets(Struct, frozen=True):
 
 
 def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bool = False) -> InventoryTargets:
-    """Take all that is to be looked at; raises ``UsageError`` with line and column."""
+    """Take all that is to be looked at; raises ``UsageError`` with the key path."""
     nodes = tuple(
         (name, node, (*loaded_inventory.choice.path("nodes"), name))
         for name, node in loaded_inventory.choice.value("nodes").items()

@@ -1,22 +1,32 @@
 """``symphony-doctor.toml``: what a cluster consists of, and how it is judged. These classes are its schema.
 
-Every fault of a file is told with its line and column, what was expected there, and the key that may have been meant;
-never with a value. The tables stay as they were written: paths and addresses are looked at by who uses them.
+A syntax error names its line and column. Any other error names the key path, what was expected, and a similar key;
+never a value. Paths and addresses stay as they were written, and are validated where they are used.
 """
 
 from __future__ import annotations
 
 import difflib
+import re
+import tomllib
 from collections.abc import Iterator, Mapping
 from datetime import date
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeAlias, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec import Meta, Struct
 
-from symphony_doctor.formats.position import Position
-from symphony_doctor.formats.toml_places import Toml, TomlPath, read_toml
+from symphony_doctor.formats.json_places import text_of
+from symphony_doctor.formats.position import FormatError, Position
+
+TomlPath: TypeAlias = tuple[str | int, ...]
+"""The keys that lead to a value; in a list, the index."""
+
+_MOST_DOTS: Final = 1000
+"""Dots in a line: the time that tomllib takes for a key grows with the square of its parts."""
+
+_ERROR_POSITION: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 
 Text = Annotated[str, Meta(min_length=1)]
 Number = Annotated[float, Meta(ge=0, le=1e15)]
@@ -84,43 +94,48 @@ class Inventory(Profile, frozen=True, forbid_unknown_fields=True, rename="kebab"
     profiles: Annotated[dict[str, Profile], Meta(description="Further clusters or settings.")] = {}
 
 
-class Fault(Struct, frozen=True):
-    """Something in a file that cannot be right."""
-
-    position: Position
-    text: str
-
-    def __str__(self) -> str:
-        """Return it as compilers do."""
-        return f"{self.position}: {self.text}"
-
-
 class InventoryError(Exception):
-    """A file is no inventory: all that is wrong with it, in its order."""
+    """All errors of an invalid inventory, one on each line."""
 
-    def __init__(self, faults: tuple[Fault, ...]) -> None:
-        super().__init__("\n".join(map(str, faults)))
-        self.faults = faults
+    def __init__(self, file: str, *faults: str) -> None:
+        super().__init__("\n".join(f"{file}: {each}" for each in faults))
 
 
 class InventoryFile(Struct, frozen=True):
-    """An inventory and the places of all that is in it."""
+    """An inventory and the name of its file."""
 
     inventory: Inventory
-    toml: Toml
+    name: str
 
     def said(self, path: TomlPath) -> str:
-        """Return where something stands and what it is called: the beginning of a message on its value."""
-        return f"{self.toml.value_at(path)}: {dotted(path)}"
+        """Return the file name and the key path, with which a message about a value begins."""
+        return f"{self.name}: {dotted(path)}"
 
 
 def read_inventory(raw: bytes, file: str) -> InventoryFile:
-    """Read a file; raises ``FormatError`` where it is no TOML, and ``InventoryError``."""
-    toml = read_toml(raw, file)
-    faults = tuple(sorted(_faults(toml, toml.values, Inventory, ()), key=lambda fault: fault.position))
-    if faults:
-        raise InventoryError(faults)
-    return InventoryFile(msgspec.convert(toml.values, Inventory), toml)
+    """Parse an inventory. Raises ``FormatError`` for invalid TOML, and ``InventoryError`` for invalid content."""
+    values = _read_toml(text_of(raw, file)[0], file)
+    if faults := tuple(_faults(values, Inventory, ())):
+        raise InventoryError(file, *faults)
+    return InventoryFile(msgspec.convert(values, Inventory), file)
+
+
+def _read_toml(text: str, file: str) -> dict[str, Any]:
+    lines = text.split("\n")
+    for number, content in enumerate(lines, 1):
+        if content.count(".") > _MOST_DOTS:
+            raise FormatError(Position(file, number, 1), f"at most {_MOST_DOTS:,} dots in a line", "more")
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        # before Python 3.14, only the message has the position
+        found, words = _ERROR_POSITION.search(str(error)), _ERROR_POSITION.sub("", str(error))
+        line, column = (int(found[1]), int(found[2])) if found and found[1] else (len(lines), len(lines[-1]) + 1)
+        reason = f"an error: {words[:1].lower()}{words[1:]}"
+        raise FormatError(Position(file, line, column), "valid TOML", reason) from None
+    except (RecursionError, ValueError):
+        # nested too deeply, or a number with more digits than Python reads
+        raise FormatError(Position(file, 1, 1), "TOML with fewer levels and shorter numbers", "more") from None
 
 
 def schema() -> dict[str, Any]:
@@ -146,44 +161,44 @@ def suggest(word: str, known: tuple[str, ...]) -> str:
     return f"did you mean {found[0]}?" if found else f"expected one of {', '.join(known)}"
 
 
-def _faults(toml: Toml, value: object, kind: Any, path: TomlPath) -> Iterator[Fault]:  # noqa: ANN401 - a type hint
+def _faults(value: object, kind: Any, path: TomlPath) -> Iterator[str]:  # noqa: ANN401 - a type hint
     options = _options(kind)
     if isinstance(value, dict):
         table = next((each for each in options if _is_table(each)), None)
         if table is not None:
-            yield from _in_table(toml, value, table, path)
+            yield from _in_table(value, table, path)
             return
     if isinstance(value, list):
         items = next((each for each in options if get_origin(each) is tuple), None)
         if items is not None:
             for index, item in enumerate(value):
-                yield from _faults(toml, item, get_args(items)[0], (*path, index))
+                yield from _faults(item, get_args(items)[0], (*path, index))
             return
     try:
         msgspec.convert(value, kind)
     except msgspec.ValidationError:
-        yield Fault(toml.value_at(path), f"{dotted(path)}: expected {_expected(options)}, found {_found(value)}")
+        yield f"{dotted(path)}: expected {_expected(options)}, found {_found(value)}"
 
 
-def _in_table(toml: Toml, value: Mapping[str, object], kind: Any, path: TomlPath) -> Iterator[Fault]:  # noqa: ANN401
+def _in_table(value: Mapping[str, object], kind: Any, path: TomlPath) -> Iterator[str]:  # noqa: ANN401
     if get_origin(kind) is dict:
         for key, each in value.items():
             if not key.strip():
-                yield Fault(toml.key_at((*path, key)), f"{dotted(path)}: expected a name, found an empty key")
-            yield from _faults(toml, each, get_args(kind)[1], (*path, key))
+                yield f"{dotted(path)}: expected a name, found an empty key"
+            yield from _faults(each, get_args(kind)[1], (*path, key))
         return
     hints = get_type_hints(kind, include_extras=True)
     fields = dict(zip(kind.__struct_encode_fields__, map(hints.__getitem__, kind.__struct_fields__), strict=True))
     for key, each in value.items():
         if key in fields:
-            yield from _faults(toml, each, fields[key], (*path, key))
+            yield from _faults(each, fields[key], (*path, key))
         else:
             where = f" in {dotted(path)}" if path else ""
-            yield Fault(toml.key_at((*path, key)), f"unknown key {key!r}{where}: {suggest(key, tuple(fields))}")
+            yield f"unknown key {key!r}{where}: {suggest(key, tuple(fields))}"
     required = kind.__struct_encode_fields__[: len(fields) - len(kind.__struct_defaults__)]
     lacking = [key for key in required if key not in value]
     if lacking:
-        yield Fault(toml.key_at(path), f"{dotted(path)} has no {' and no '.join(lacking)}")
+        yield f"{dotted(path)} has no {' and no '.join(lacking)}"
 
 
 def _options(kind: Any) -> tuple[Any, ...]:  # noqa: ANN401 - a type hint
@@ -286,5 +301,5 @@ def choose(file: InventoryFile, profile: str | None) -> Choice:
     known = tuple(file.inventory.profiles)
     if profile is not None and profile not in known:
         hint = suggest(profile, known) if known else "the file has no profiles"
-        raise InventoryError((Fault(file.toml.key_at(("profiles",)), f"unknown profile {profile!r}: {hint}"),))
+        raise InventoryError(file.name, f"unknown profile {profile!r}: {hint}")
     return Choice(file, profile)

@@ -20,7 +20,7 @@ CONSTANTS = {
     "Credentials, nkey, certificate or key: size": "sources.nats.credentials._LIMIT sources.node.certificates._LIMIT",
     "Context of the `nats` command line: size": "sources.nats.context._LIMIT",
     "Inventory: size": "sources.inventory_file._LIMIT",
-    "Inventory: levels of nesting": "formats.toml_places._MOST_DEPTH",
+    "Inventory: dots in a line": "formats.inventory._MOST_DOTS",
     "Report for `--baseline` or `compare`: size": "cli.baseline._LIMIT",
     "Compose file or `.env`: size": "sources.discovery.compose._LIMIT",
     "Load balancer: size of one file": "sources.load_balancer.FILE_LIMIT",

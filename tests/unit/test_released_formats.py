@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import tomllib
 from datetime import date
 from pathlib import Path
 
@@ -87,7 +88,7 @@ def test_a_join_record(tmp_path: Path, version: int) -> None:
 def test_an_inventory(name: str) -> None:
     file = read_inventory((RELEASED / name).read_bytes(), name)
     assert list(file.inventory.nodes or ()) == ["node1", "node2", "node3"]
-    assert lost(file.toml.values, msgspec.to_builtins(file.inventory)) == []
+    assert lost(tomllib.loads((RELEASED / name).read_text()), msgspec.to_builtins(file.inventory)) == []
 
 
 def test_the_state_of_a_lab() -> None:

@@ -1,91 +1,11 @@
-"""symphony-doctor.toml: values with their places, and every fault with line and column."""
+"""symphony-doctor.toml: syntax errors name their line, other errors their key path."""
 
 from __future__ import annotations
 
-import tomllib
-from collections.abc import Iterator
-
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from symphony_doctor.formats.inventory import InventoryError, choose, read_inventory
 from symphony_doctor.formats.position import FormatError
-from symphony_doctor.formats.toml_places import TomlPath, read_toml
-
-HARD = '''
-a = 1 # [no] "table"
-"b.c".'d e' = [1, 2,
-  "x] \\"", {f = 5, g.h = [ ]} # ]
- , \'\'\'q\'\'\'\'\',  """a"b\\"""""" ]
-[ x . "y\\u0041" ]
-k = 1979-05-27 07:32:00
-n = -1.5e+3
-[[m]]
-[[m]]
-n = inf
-[m.sub]
-[[m.sub.deep]]
-o = {}
-[[m.sub.deep]]
-o = true
-'''
-
-
-def leaves(value: object, path: TomlPath = ()) -> Iterator[tuple[TomlPath, object]]:
-    if isinstance(value, dict) and value:
-        for key, each in value.items():
-            yield from leaves(each, (*path, key))
-    elif isinstance(value, list) and value:
-        for index, each in enumerate(value):
-            yield from leaves(each, (*path, index))
-    elif path:
-        yield path, value
-
-
-@pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_every_value_has_the_place_where_it_stands(end: str) -> None:
-    """What stands at the place of a value is that value, read by itself."""
-    toml = read_toml(HARD.replace("\n", end).encode(), "f")
-    lines = HARD.split("\n")
-    found = dict(leaves(toml.values))
-    assert found
-    for path, value in found.items():
-        if path == ("m", 0):
-            continue
-        at = toml.starts[path]
-        rest = lines[at.line - 1][at.column - 1 :]
-
-        assert any(_reads(rest[:length], value) for length in range(1, len(rest) + 1)), (path, at)
-
-
-def _reads(text: str, value: object) -> bool:
-    try:
-        return bool(tomllib.loads(f"v = {text}")["v"] == value)
-    except tomllib.TOMLDecodeError:
-        return False
-
-
-@given(
-    st.dictionaries(
-        st.text(st.characters(exclude_categories=["Cs", "Cc"]), min_size=1),
-        st.one_of(st.integers(-(2**60), 2**60), st.booleans(), st.text(st.characters(exclude_categories=["Cs", "Cc"]))),
-        min_size=1,
-    )
-)
-def test_places_of_any_keys(values: dict[str, object]) -> None:
-    """Keys with dots, quotes and signs in them are found where they were written."""
-
-    def quoted(text: str) -> str:
-        return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
-
-    def written(value: object) -> str:
-        return quoted(value) if isinstance(value, str) else str(value).lower()
-
-    text = "".join(f"{quoted(key)} = {written(value)}\n" for key, value in values.items())
-    toml = read_toml(text.encode(), "f")
-    assert toml.values == values
-    assert [toml.keys[key,].line for key in values] == list(range(1, len(values) + 1))
 
 
 @pytest.mark.parametrize(
@@ -97,11 +17,18 @@ def test_places_of_any_keys(values: dict[str, object]) -> None:
         (b"a = " + b"[" * 5000, "f:1:1"),
         (b"a = " + b"9" * 5000, "f:1:1"),
         (b"[a\n", "f:1:3"),
+        (b"\n" + b"a." * 5000 + b"a = 1", "f:2:1"),
     ],
 )
 def test_what_is_no_toml_is_told_with_its_place(raw: bytes, place: str) -> None:
     with pytest.raises(FormatError, match=place):
-        read_toml(raw, "f")
+        read_inventory(raw, "f")
+
+
+@pytest.mark.parametrize("raw", [b"servers = " + b"[" * 200 + b"]" * 200, b"creds" + b".a" * 900 + b" = 1"])
+def test_deep_nesting_is_an_error_of_its_key(raw: bytes) -> None:
+    with pytest.raises(InventoryError, match=r"^f: (servers\[0\]|creds): expected a string"):
+        read_inventory(raw, "f")
 
 
 FAULTS = """\
@@ -121,20 +48,20 @@ most_lag = nan
 """
 
 
-def test_every_fault_is_told_with_line_and_column() -> None:
+def test_every_fault_is_told_with_its_key_path() -> None:
     """All of them at once, in the order of the file, and no value."""
     with pytest.raises(InventoryError) as error:
         read_inventory(FAULTS.encode(), "f")
     assert str(error.value).split("\n") == [
-        "f:1:1: unknown key 'server': did you mean servers?",
-        "f:2:9: creds: expected a string in quotes or a list of strings, found a number",
-        "f:3:18: load-balancers: expected a list of strings, found a string",
-        "f:4:9: nodes: expected a table, found a list",
-        "f:6:12: thresholds.JS003.most_lag: expected a number from 0 to 1e15, found a string",
-        "f:8:15: profiles.p.creds[1]: expected a string in quotes, found a number",
-        "f:10:7: profiles.p.nodes.n1.dir: expected a string in quotes, found an empty string",
-        "f:11:1: unknown key 'dirr' in profiles.p.nodes.n1: did you mean dir?",
-        "f:13:12: profiles.q.thresholds.JS003.most_lag: expected a number from 0 to 1e15, found a number",
+        "f: unknown key 'server': did you mean servers?",
+        "f: creds: expected a string in quotes or a list of strings, found a number",
+        "f: load-balancers: expected a list of strings, found a string",
+        "f: nodes: expected a table, found a list",
+        "f: thresholds.JS003.most_lag: expected a number from 0 to 1e15, found a string",
+        "f: profiles.p.creds[1]: expected a string in quotes, found a number",
+        "f: profiles.p.nodes.n1.dir: expected a string in quotes, found an empty string",
+        "f: unknown key 'dirr' in profiles.p.nodes.n1: did you mean dir?",
+        "f: profiles.q.thresholds.JS003.most_lag: expected a number from 0 to 1e15, found a number",
     ]
 
 
@@ -159,7 +86,7 @@ def test_a_profile_replaces_what_it_has_and_what_belongs_to_it() -> None:
     assert (live.value("servers"), live.value("nodes")) == (("live:1",), {})
     assert (live.value("creds"), live.value("context"), live.value("tlsca")) == (None, "live", "ca.pem")
     assert [value for _, _, value, _ in live.thresholds] == [1, 2]
-    assert live.file.said(live.path("servers")) == "f:8:11: profiles.live.servers"
+    assert live.file.said(live.path("servers")) == "f: profiles.live.servers"
     same = choose(read_inventory(PROFILES.encode(), "f"), "same")
     assert (same.value("servers"), list(same.value("nodes")), same.value("creds")) == (
         ("outside:1",), ["n1"], "outside.creds",

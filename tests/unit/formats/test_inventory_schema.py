@@ -70,7 +70,7 @@ MUTE = '[[mutes]]\ncode = "A"\nobject = "b"\nreason = "c"\nuntil = 2027-01-01\n'
 def test_both_refuse_what_is_wrong(text: str) -> None:
     with pytest.raises(jsonschema.ValidationError):
         by_schema(text)
-    with pytest.raises(InventoryError, match=r"^f:\d+:\d+: "):
+    with pytest.raises(InventoryError, match=r"^f: "):
         read_inventory(text.encode(), "f")
 
 
