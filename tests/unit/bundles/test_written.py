@@ -56,7 +56,8 @@ def test_tar_unpacks_a_bundle(size: int, tmp_path: Path) -> None:
     with path.open("wb") as file:
         pack(file, files, 7.5)
 
-    subprocess.run(["tar", "-xzf", path], cwd=tmp_path, check=True)
+    command = ["tar", "-xzf", str(path)]
+    subprocess.run(command, cwd=tmp_path, check=True)
 
     assert [BundleFile(each.name, (tmp_path / each.name).read_bytes()) for each in files] == files
     assert (tmp_path / "a.txt").stat().st_mtime == 7
