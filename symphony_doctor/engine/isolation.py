@@ -9,7 +9,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterable
-from contextlib import redirect_stdout
+from contextlib import redirect_stderr, redirect_stdout
 from pathlib import PurePath
 from typing import Any, Generic, TextIO, TypeVar, cast
 
@@ -49,14 +49,27 @@ def attempt_each(functions: Iterable[Callable[[], T]], seconds: float) -> tuple[
     every = tuple(functions)
     answers: list[T | Failure] = []
     is_any_left_behind = False
-    with redirect_stdout(sys.stderr):
-        while len(answers) < len(every):
-            batch = _Batch(every[len(answers) :])
-            answers += batch.wait(seconds)
-            is_any_left_behind |= batch.is_given_up
-    if is_any_left_behind and not isinstance(sys.stdout, _OutputOfOthers):
-        sys.stdout = cast("TextIO", _OutputOfOthers(sys.stdout))
+    output = _guarded(sys.stderr)
+    try:
+        with redirect_stdout(output), redirect_stderr(output):
+            while len(answers) < len(every):
+                batch = _Batch(every[len(answers) :])
+                try:
+                    batch.start()
+                    answers += batch.wait(seconds)
+                except BaseException:  # an interrupt
+                    batch.is_given_up = True
+                    raise
+                finally:
+                    is_any_left_behind |= batch.is_given_up
+    finally:
+        if is_any_left_behind:
+            sys.stdout, sys.stderr = _guarded(sys.stdout), output
     return tuple(answers)
+
+
+def _guarded(output: TextIO) -> TextIO:
+    return output if isinstance(output, _GuardedOutput) else cast("TextIO", _GuardedOutput(output))
 
 
 class _Nowhere(io.TextIOBase):
@@ -66,32 +79,32 @@ class _Nowhere(io.TextIOBase):
         return len(text)
 
 
-class _OutputOfOthers:
-    """Standard output for all threads but those of functions that were given up: these may still print."""
+class _GuardedOutput:
+    """An output for all threads but those that were given up.
+
+    These would print into the report. Python also aborts at its exit if one of them holds the lock of an output.
+    """
 
     def __init__(self, output: TextIO) -> None:
         self._output = output
         self._nowhere = _Nowhere()
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - whatever a stream has
-        return getattr(self._nowhere if isinstance(threading.current_thread(), _Worker) else self._output, name)
+        thread = threading.current_thread()
+        return getattr(self._nowhere if isinstance(thread, _Batch) and thread.is_given_up else self._output, name)
 
 
-class _Worker(threading.Thread):
-    """A thread that runs code of others."""
-
-
-class _Batch(Generic[T]):
+class _Batch(threading.Thread, Generic[T]):
     """Functions that run in one thread until one of them is given up."""
 
     def __init__(self, functions: tuple[Callable[[], T], ...]) -> None:
+        super().__init__(target=self._work, name="rules", daemon=True)
         self._functions = functions
         self._answers: list[T | Failure] = []
         self._is_done = threading.Event()
         self._clock: int | None = None
         self._began = 0.0
         self.is_given_up = False
-        _Worker(target=self._work, name="rules", daemon=True).start()
 
     def wait(self, seconds: float) -> tuple[T | Failure, ...]:
         """Return all answers, or those up to the first that does not come in time: a ``Failure``, and the last."""

@@ -261,12 +261,14 @@ def test_what_a_rule_prints_after_it_was_given_up_does_not_reach_the_report(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stdout", sys.stdout)  # put back afterwards
+    monkeypatch.setattr(sys, "stderr", sys.stderr)
     given_up, printed = threading.Event(), threading.Event()
 
     def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
         given_up.wait()
         print("noise")  # noqa: T201 - what the rule must not do
         sys.stdout.write("more")
+        sys.stderr.write("more")
         sys.stdout.flush()
         printed.set()
         yield finding()
