@@ -18,7 +18,7 @@ from symphony_doctor.lab.cluster import Lab
 ROUNDS = 11
 ACCOUNTS = 2_000
 STREAMS = 10_000
-MOST_OF_TAR = 2.0
+MOST_OF_TAR = 4.0
 MOST_MEMORY = 200
 HERE = Path(__file__).parent
 

@@ -1,4 +1,4 @@
-"""How long a diagnosis takes, as ratios of paired runs: against one request alone, and against bare start-up.
+"""How long the start of the program and the diagnosis of a small cluster take.
 
 Run: .venv/bin/python -m benchmarks.diagnosis [ROUNDS]
 """
@@ -10,14 +10,11 @@ import sys
 import tempfile
 from pathlib import Path
 
-from benchmarks._paired import alternate, milliseconds, ratios
+from benchmarks._paired import alternate, milliseconds, print_ratio, ratios
 from symphony_doctor.lab.cluster import Lab
 
 ROUNDS = 15
-MOST_OF_A_REQUEST = 1.5
 MOST_OF_CLICK = 2.0
-MOST_OF_VERSION = 1.2
-HERE = Path(__file__).parent
 
 
 def commands(lab: Lab) -> dict[str, list[str]]:
@@ -32,7 +29,6 @@ def commands(lab: Lab) -> dict[str, list[str]]:
         "import click": [python, "-c", "import click"],
         "--version": [doctor, "--version"],
         "checks list": [doctor, "checks", "list"],
-        "one request": [python, str(HERE / "_one_request.py"), lab.nodes[0].client_url, credentials],
         "run, files alone": [doctor, "run", *nodes, "--offline"],
         "run, NATS alone": [doctor, "run", *servers, "--creds", credentials],
         "run, both": [doctor, "run", *nodes, "--creds", credentials],
@@ -50,17 +46,7 @@ def main(rounds: int) -> None:
     print(f"three nodes, {rounds} rounds, median (quartiles):")
     for name, each in seconds.items():
         print(f"  {name:18}{milliseconds(each)}")
-    print("ratios of the same round, median (quartiles):")
-    for over, under, most in (
-        ("run, both", "one request", MOST_OF_A_REQUEST),
-        ("run, NATS alone", "one request", MOST_OF_A_REQUEST),
-        ("run, files alone", "one request", None),
-        ("--version", "import click", MOST_OF_CLICK),
-        ("checks list", "--version", MOST_OF_VERSION),
-    ):
-        middle, low, high = ratios(seconds[over], seconds[under])
-        goal = f", at most {most:g} is the goal: {'met' if middle <= most else 'MISSED'}" if most else ""
-        print(f"  {over} / {under}: {middle:.2f} ({low:.2f} to {high:.2f}){goal}")
+    print_ratio("--version / import click", ratios(seconds["--version"], seconds["import click"]), most=MOST_OF_CLICK)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,11 @@
 """CPU time and memory of the doctor on a very large live cluster, and how they grow with the number of streams.
 
-Run: python -m benchmarks.large [ROUNDS] [ACCOUNTS] [STREAMS_OF_AN_ACCOUNT]
+Run: python -m benchmarks.large [ROUNDS] [ACCOUNTS] [STREAMS_OF_AN_ACCOUNT] [--run-only]
 
 No cluster of this size fits on one machine. Three real servers have ten accounts, and stand-ins before them repeat
 these under other names: see ``_magnified``. What the servers need for such an answer is not measured.
-Where Chromium is installed, it opens the HTML page.
+Where Chromium is installed, it opens the HTML page. ``--run-only`` measures only the growth and the memory of
+`run` on the healthy cluster.
 """
 
 from __future__ import annotations
@@ -117,14 +118,17 @@ def _print_costs(
         print(f"    memory: {most:.0f} MB, at most {MOST_MEMORY} is the goal: {verdict}", flush=True)
 
 
-def _measure(lab: Lab, folder: Path, rounds: int, accounts: int) -> None:
+def _measure(lab: Lab, folder: Path, rounds: int, accounts: int, *, run_only: bool = False) -> None:
     """Time all commands on stand-ins of two sizes for the servers that run."""
     part, whole = (max(1, accounts // each) for each in PARTS)
     # without a node there are errors, and `streams` cannot read all that it lists
     statuses = "0" if all(node.pid for node in lab.nodes) else "13"
     with magnified(lab, part) as small, magnified(lab, whole) as large:
         commands = _commands(large, lab.system_credentials, folder / "page.html")
-        _print_costs(commands, _commands(small, lab.system_credentials, folder / "quarter.html"), rounds, statuses)
+        quarters = _commands(small, lab.system_credentials, folder / "quarter.html")
+        _print_costs({"run": commands["run"]} if run_only else commands, quarters, rounds, statuses)
+        if run_only:
+            return
         first = [_seconds_to_first_result(commands["run"]) for _ in range(rounds)]
         print_ratio("seconds until the first result", quartiles(first), most=MOST_SECONDS_TO_FIRST_RESULT)
         _print_page(folder / "page.html", rounds)
@@ -183,15 +187,15 @@ def _print_page(page: Path, rounds: int) -> None:
     print_ratio("seconds until it is open", quartiles(opened), most=MOST_SECONDS_TO_OPEN)
 
 
-def main(rounds: int, accounts: int, streams: int, *, with_failure: bool = True) -> None:
+def main(rounds: int, accounts: int, streams: int, *, with_failure: bool = True, run_only: bool = False) -> None:
     """Start servers and stand-ins of two sizes, time all commands on them, print medians, growth and memory."""
     with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name:
         folder = Path(name)
         lab = asyncio.run(_template(folder / "lab", streams))
         try:
             print(f"3 nodes, {accounts:,} accounts, {accounts * streams:,} streams, {rounds} rounds, CPU time:")
-            _measure(lab, folder, rounds, accounts)
-            if with_failure:
+            _measure(lab, folder, rounds, accounts, run_only=run_only)
+            if with_failure and not run_only:
                 asyncio.run(_lose_node(lab))
                 print("the same after the loss of a node:")
                 _measure(lab, folder, rounds, accounts)
@@ -200,5 +204,5 @@ def main(rounds: int, accounts: int, streams: int, *, with_failure: bool = True)
 
 
 if __name__ == "__main__":
-    numbers = [int(each) for each in sys.argv[1:]]
-    main(*(numbers + [ROUNDS, ACCOUNTS, STREAMS][len(numbers) :]))
+    numbers = [int(each) for each in sys.argv[1:] if each != "--run-only"]
+    main(*(numbers + [ROUNDS, ACCOUNTS, STREAMS][len(numbers) :]), run_only="--run-only" in sys.argv)
