@@ -35,7 +35,7 @@ _PLACEHOLDER: Final = "_symphony_doctor.placeholder"
 _BACKS_UP_MEMORY: Final = (2, 15)
 _PAUSE: Final = timedelta(hours=1)
 _IN_FLIGHT: Final = 0.5
-"""Seconds for clients to acknowledge what was delivered before the pause."""
+"""Seconds for clients to acknowledge the messages delivered before the pause."""
 
 _ASSIGNED: Final = 20.0
 """Seconds after which a consumer that is missing was deleted by a client."""
@@ -234,7 +234,7 @@ async def _resume(client: Client, stream: str, consumer: ConsumerRecord) -> None
 
 
 async def stream_info(client: Client, stream: str) -> dict[str, Any] | None:
-    """Return STREAM.INFO; ``None`` if there is no such stream."""
+    """Return STREAM.INFO; ``None`` if the stream does not exist."""
     try:
         return await ask_jetstream(client, f"STREAM.INFO.{stream}", {})
     except RequestFailed as error:

@@ -204,7 +204,7 @@ class Copies:
         return self._node_names.get(state.leader, "") if state is not None and stream.by_leader else ""
 
     def _may_differ(self, stream: Stream) -> bool:
-        """Tell cheaply whether any copy differs from the leader's. This excludes nearly all streams."""
+        """Tell whether any copy differs from the leader's. This cheap test excludes nearly all streams."""
         leader = stream.state
         if leader is None or not stream.by_leader or not leader.replicas:
             return False

@@ -18,12 +18,12 @@ class LogKind(StrEnum):
     by the reason. route-lost: the connections of a route to ``peer`` broke; those that break together count
     once. stream-deleted: the server deleted a stream that the meta group did not know, by account and name;
     its ``peer`` is ``NEW_META_GROUP`` where the server had just begun a new meta group, or had run without one.
-    meta-leader: the meta group has a new leader; no complaint, but many of them are.
+    meta-leader: the meta group has a new leader; only frequent changes are a problem.
     reload: the server refused to reload its configuration, by the reason; only the last one since its start.
     files: the server cannot open another file or connection.
     requests: the server dropped requests to the JetStream API, because too many were waiting.
     origin: the server refused a browser, because the address of its page is not allowed for WebSockets.
-    stalled: the server needed more than 2 seconds to process what it had read from one connection.
+    stalled: the server needed more than 2 seconds to process the data from one connection.
     client-tls: the TLS handshake with a client failed, by ``untrusted`` (the client does not trust the certificate),
     ``no certificate``, ``no TLS`` or ``old version``; ``peer`` is the client's host.
     client-denied: a client may not do something, such as ``publish to orders.new``; ``peer`` is the name that it gives
@@ -32,7 +32,7 @@ class LogKind(StrEnum):
     the resolver is full.
     store: the server cannot read or write its store, by a ``FatalReason``.
     unsupported: the server is too old for a stream, by account and name.
-    other: a complaint without a kind of its own, by its name in the table of messages; ``peer`` is the value that the
+    other: any other problem, by its name in the table of messages; ``peer`` is the value that the
     table takes from the line.
     """
 
@@ -151,7 +151,7 @@ class LogEvent(Struct, frozen=True):
 
     @property
     def refusal(self) -> str:
-        """Why JetStream refused a stream for good; empty if the last line names no such reason.
+        """Why JetStream permanently refused a stream; empty if the last line names no such reason.
 
         It is ``name``, ``subjects``, ``peers``, ``storage``, ``stream limit`` or ``storage limit``.
         """

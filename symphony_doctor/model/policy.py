@@ -11,7 +11,7 @@ SYSTEM_BUCKETS = (
     "KV_symphony_shares",
     "KV_symphony_usage",
 )
-"""The seven buckets of the Symphony account (specification, What Is Replicated)."""
+"""The seven buckets of the Symphony account (specification, ``What Is Replicated``)."""
 
 _THREE, _FIVE = 3, 5
 

@@ -143,7 +143,7 @@ class Reason(StrEnum):
         State.UNREADABLE,
         "{where}: part of the path is not a directory; expected {detail}",
     )
-    """The detail is what was expected at the path."""
+    """The detail is the kind of file that was expected at the path."""
     TOO_MANY_ENTRIES = "too many entries", State.TOO_LARGE, "{where} contains more than {detail} entries"
     """The detail is the largest number that is read."""
     READ_TIMED_OUT = "read timed out", State.TIMED_OUT, "{where} could not be read in time"

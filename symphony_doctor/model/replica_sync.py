@@ -1,4 +1,4 @@
-"""Whether the replicas of a stream are in sync, from each server's report of its own copy.
+"""Whether the replicas of a stream are in sync, from the copy that each server reports.
 
 A leader reports a replica as current once it follows the Raft log, while it may still fetch the messages. Servers are
 not queried at the same instant, so the copies of a busy stream always differ. A second sample decides: a replica is in

@@ -128,8 +128,8 @@ class JwtExpiry(Struct, frozen=True):
 class MuteState(StrEnum):
     """State of a mute.
 
-    active: it mutes a finding. worse: the finding exceeds the mute's severity. expired: its last day has passed.
-    unused: no finding matches. undecided: its check was skipped or did not run.
+    ``active``: it mutes a finding. ``worse``: the finding exceeds the mute's severity. ``expired``: its last day
+    has passed. ``unused``: no finding matches. ``undecided``: its check was skipped or did not run.
     """
 
     ACTIVE = "active"

@@ -39,7 +39,7 @@ class RepairAccess(Struct, frozen=True):
     """The means of a repair: credentials by account, local directories by node, and shells on nodes.
 
     ``remote`` are the nodes whose files are on other hosts, ``shells`` those that may be stopped and started. With
-    ``makes_keys`` an account gets a temporary signing key if there is no other access.
+    ``makes_keys`` an account gets a temporary signing key if all other access fails.
     """
 
     given: Mapping[str, Credentials]

@@ -91,7 +91,7 @@ class AccountLogins:
     async def log_in(
         self, system: Client, account: str, servers: int, publish: tuple[str, ...] = _API
     ) -> Credentials | None:
-        """Return credentials for an account; ``None`` if there is no way to get any.
+        """Return credentials for an account; ``None`` if none are available.
 
         Raises ``RequestFailed`` if a temporary key is needed, and the JWT cannot be changed safely.
         """

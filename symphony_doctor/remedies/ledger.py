@@ -214,7 +214,7 @@ class Ledger(Struct, frozen=True):
     async def _mend(
         self, record: Record, before: StreamCopy, replicas: Mapping[str, int], found: Sequence[Difference]
     ) -> bool:
-        """Repair one stream; tell whether anything was changed."""
+        """Repair one stream. Return true if anything was changed."""
         name, kinds = before.name, {each.kind for each in found}
         wanted = replicas.get(name, before.config["num_replicas"])
         if Kind.MISSING in kinds:

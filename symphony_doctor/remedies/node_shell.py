@@ -302,7 +302,7 @@ class NodeShell(Struct, frozen=True):
             raise self._failure(f"cannot copy to {other.name}", b"")
 
     async def run(self, script: str, *arguments: str, what: str, data: bytes = b"", seconds: float = _SECONDS) -> bytes:
-        """Run a shell script on the node's host and return what it prints. Raises ``NodeFailed``."""
+        """Run a shell script on the node's host and return its output. Raises ``NodeFailed``."""
         status, output, errors = await self._run(script, *arguments, data=data, seconds=seconds)
         if status:
             raise self._failure(f"cannot {what}", errors or output)

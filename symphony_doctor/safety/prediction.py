@@ -213,7 +213,7 @@ class Prediction(WholeCopies):
 
     @cached_property
     def empty_majority(self) -> tuple[str, ...]:
-        """The nodes with empty stores, if they are a majority while others hold data and there is no meta leader."""
+        """The nodes with empty stores, if they are a majority while others hold data and no meta leader exists."""
         empty = tuple(node.name for node in self._cluster.nodes if self._is_empty(node))
         if len(empty) < self._cluster.majority or self._has_leader or not self.holders:
             return ()

@@ -21,7 +21,7 @@ list. An unknown value also refuses a change that depends on it: see ``Verdict.i
 The counting is that of nats-server (``selectPeerGroup``, ``checkBytesLimits``, ``wouldExceedLimits``):
 
 - A limit without tiers counts every replica. A tier counts each stream once, and only those with its replicas.
-- The sum of ``max_bytes`` is limited in the same way, apart from what is stored. Servers before 2.12 multiply that
+- The sum of ``max_bytes`` is limited in the same way, apart from the stored bytes. Servers before 2.12 multiply that
   of every stream of the account by the replicas of the changed one.
 - The server chooses nodes by cluster, tags, ``max_bytes`` and ``max_ha_assets``, and not by the size of the stream.
   So every node that it may choose must have room for the data.

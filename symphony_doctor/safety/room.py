@@ -1,6 +1,6 @@
 """The capacity of a cluster: the limits of its nodes and accounts, and the usage of its streams.
 
-Sizes are bytes. ``None`` is unknown, and ``UNLIMITED`` is no limit. ``preflight`` explains how to use these values.
+Sizes are bytes. ``None`` is unknown, and ``UNLIMITED`` means no limit. ``preflight`` explains their use.
 """
 
 from __future__ import annotations
