@@ -14,7 +14,7 @@ from typing import Final
 from nats.aio.client import Client
 
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.formats.nats.jwt import Jwt
+from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import (
     JwtChangeError,
     claims_of,
@@ -23,7 +23,6 @@ from symphony_doctor.formats.nats.jwt_change import (
     reissued,
     with_entries,
 )
-from symphony_doctor.formats.nats.jwt_trust import Validity, validity
 from symphony_doctor.model.action import Access
 from symphony_doctor.remedies.access import LIFETIME, temporary_user
 from symphony_doctor.remedies.jetstream_requests import RequestFailed
@@ -145,7 +144,7 @@ class AccountLogins:
         """Return the newest JWT, if a key added to it would allow a login. Raises ``JwtChangeError``."""
         jwt = copies.newest(servers, await self._read_files(copies.account))
         operator_seed(jwt, self._operators, copies.trusted)
-        if validity(jwt, time.time(), 0) in {Validity.EXPIRED, Validity.NOT_YET_VALID}:
+        if untimely(jwt.expires_at, jwt.not_before, time.time()):
             raise JwtChangeError("it has expired, or is not valid yet")
         return jwt
 

@@ -460,3 +460,13 @@ def _account_keys(nats: dict[str, Any]) -> tuple[tuple[str, bool], ...]:
         elif isinstance(entry, dict):
             keys.append((read_text(entry, "key"), True))
     return tuple(keys)
+
+
+def untimely(expires_at: int | None, not_before: int | None, now: float) -> str | None:
+    """Return why a JWT is not valid at ``now``, or ``None``. All times are Unix seconds.
+
+    A server takes ``exp`` itself as past (nats-server accounts.go, checkExpiration).
+    """
+    if expires_at is not None and expires_at <= now:
+        return "it has expired"
+    return "it is not valid yet" if not_before is not None and not_before > now else None

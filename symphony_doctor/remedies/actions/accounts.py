@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import Any
 
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.formats.nats.jwt import decode
+from symphony_doctor.formats.nats.jwt import decode, untimely
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
@@ -86,13 +86,7 @@ def push_obstacle(token: Token, key: str, cluster: Cluster) -> str | None:
         return "its signature is not valid"
     if token.issuer not in trusted_signers(cluster):
         return "it is not signed by this cluster's operator"
-    return _untimely(token.expires_at, token.not_before, cluster.observed_at)
-
-
-def _untimely(expires: int | None, begins: int | None, now: float) -> str | None:
-    if expires is not None and expires <= now:
-        return "it has expired"
-    return "it is not valid yet" if begins is not None and begins > now else None
+    return untimely(token.expires_at, token.not_before, cluster.observed_at)
 
 
 def _held(node: Node, key: str) -> Token | None:
@@ -167,7 +161,7 @@ def _judge(text: bytes, step: Step, now: float) -> None:
     jwt = decode(text, kind="account")
     if jwt.subject != step["account"] or not jwt.signature_valid or jwt.issuer not in step["trusted"].split("\n"):
         raise RepairRefused("the JWT is not signed by this cluster's operator for the account")
-    flaw = _untimely(jwt.expires_at, jwt.not_before, now)
+    flaw = untimely(jwt.expires_at, jwt.not_before, now)
     if flaw:
         raise RepairRefused(f"cannot push the JWT: {flaw}")
 

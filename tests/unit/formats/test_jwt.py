@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
+from symphony_doctor.checks.common.trust import account_flaw, operator_flaw
 
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import (
@@ -21,16 +22,11 @@ from symphony_doctor.formats.nats.jwt import (
     decode,
     peek_kind,
     undecorated,
-)
-from symphony_doctor.formats.nats.jwt_trust import (
-    ChainProblem,
-    Validity,
-    account_chain_problem,
-    operator_chain_problem,
-    user_chain_problem,
-    validity,
+    untimely,
 )
 from symphony_doctor.formats.nats.nkey import Kind
+from symphony_doctor.model.identity import OperatorIdentity
+from symphony_doctor.sources.node.tokens import token_of
 
 # Made by nats-io/jwt v2.8.2: an operator with everything, an account with tiers and a scoped signing key,
 # an account without JetStream.
@@ -119,8 +115,14 @@ class Trust:
         public = keys(Kind.USER)[1]
         return decode(jwt_make.encode(jwt_make.user_claims(public, "U", **claims), seed, issued_at=NOW))
 
-    def problem(self, user: Jwt) -> ChainProblem | None:
-        return user_chain_problem(user, self.account, [self.operator])
+
+UNTRUSTED = "not a key of this cluster's operator"
+
+
+def flaw(account: Jwt, *operators: Jwt) -> str:
+    """Return what the checks find wrong with an account under these operators."""
+    trusted = OperatorIdentity(tuple(each.subject for each in operators), tuple(map(token_of, operators)))
+    return account_flaw(token_of(account), None, trusted) or ""
 
 
 def test_operator_of_the_go_library() -> None:
@@ -138,7 +140,7 @@ def test_operator_of_the_go_library() -> None:
     assert jwt.operator_service_urls == ("nats://localhost:4222",)
     assert jwt.signature_valid
     assert jwt.jetstream is None
-    assert operator_chain_problem(jwt) is None
+    assert operator_flaw(token_of(jwt)) is None
 
 
 def test_account_of_the_go_library() -> None:
@@ -150,12 +152,12 @@ def test_account_of_the_go_library() -> None:
     assert jwt.jetstream.grants_jetstream
     assert jwt.jetstream.tier(3) == JetStreamLimits(disk_storage=-1, streams=5)
     assert jwt.jetstream.tier(5) is None
-    assert account_chain_problem(jwt, [decode(OPERATOR)]) is None
+    assert not flaw(jwt, decode(OPERATOR))
     plain = decode(PLAIN_ACCOUNT)
     assert plain.jetstream == JetStreamLimits()
     assert not plain.jetstream.grants_jetstream
-    assert account_chain_problem(plain, [decode(OPERATOR)]) is None
-    assert account_chain_problem(plain, [replace(decode(OPERATOR), strict_signing_key_usage=True)]) == "strict-signing"
+    assert not flaw(plain, decode(OPERATOR))
+    assert UNTRUSTED in flaw(plain, replace(decode(OPERATOR), strict_signing_key_usage=True))
 
 
 @pytest.mark.parametrize(
@@ -278,7 +280,7 @@ def test_a_bad_signature_is_a_field() -> None:
     jwt = decode(f"{head}.{body}.{PLAIN_ACCOUNT.split('.')[2]}")
     assert jwt.subject == decode(OPERATOR).subject
     assert not jwt.signature_valid
-    assert operator_chain_problem(jwt) is ChainProblem.BAD_SIGNATURE
+    assert "invalid signature" in str(operator_flaw(token_of(jwt)))
 
 
 def test_version_1_is_read() -> None:
@@ -292,7 +294,7 @@ def test_version_1_is_read() -> None:
 def test_other_kinds_are_read_as_far_as_they_go() -> None:
     jwt = decode(made(nats={"type": "activation", "version": 2}))
     assert jwt.kind == "activation"
-    assert operator_chain_problem(jwt) is ChainProblem.WRONG_TYPE
+    assert "expected type operator" in str(operator_flaw(token_of(jwt)))
 
 
 def test_decorated() -> None:
@@ -375,65 +377,46 @@ def test_identifier_is_that_of_the_go_library() -> None:
     assert own.jti == base64.b32encode(hashlib.new("sha512_256", ours.encode()).digest()).decode().rstrip("=")
 
 
-def test_user_chain() -> None:
-    trust = Trust()
+def test_what_limits_a_user_is_read_back() -> None:
+    trust = Trust(disallow_bearer=True)
     account = trust.account_public
-    assert account_chain_problem(trust.account, [trust.operator]) is None
-    assert trust.problem(trust.user(trust.account_seed)) is None
-    assert trust.problem(trust.user(trust.key_seed, issuer_account=account)) is None
-    assert trust.problem(trust.user(trust.scoped_seed, issuer_account=account, scoped=True)) is None
-    assert trust.problem(trust.user(trust.scoped_seed, issuer_account=account)) == "scoped-with-permissions"
-    assert trust.problem(trust.user(trust.key_seed)) is ChainProblem.WRONG_ACCOUNT
-    stranger = keys(Kind.ACCOUNT)[0]
-    assert trust.problem(trust.user(stranger, issuer_account=account)) is ChainProblem.UNKNOWN_ISSUER
-    forged = replace(trust.user(trust.account_seed), signature_valid=False)
-    assert trust.problem(forged) is ChainProblem.BAD_SIGNATURE
-    assert trust.problem(trust.account) is ChainProblem.WRONG_TYPE
+    assert trust.account.disallow_bearer
+    assert trust.user(trust.account_seed, bearer=True).bearer
+    assert trust.user(trust.key_seed, issuer_account=account).issuer_account == account
+    assert trust.user(trust.scoped_seed, issuer_account=account).has_permissions
+    assert not trust.user(trust.scoped_seed, issuer_account=account, scoped=True).has_permissions
 
 
 def test_strict_signing() -> None:
     trust = Trust(strict=True)
-    assert account_chain_problem(trust.account, [trust.operator]) is None
+    assert not flaw(trust.account, trust.operator)
     own = decode(jwt_make.encode(trust.account_claims, trust.operator_seed, issued_at=NOW))
-    assert account_chain_problem(own, [trust.operator]) is ChainProblem.STRICT_SIGNING
-    assert trust.problem(trust.user(trust.account_seed)) is ChainProblem.STRICT_SIGNING
-    assert trust.problem(trust.user(trust.key_seed, issuer_account=trust.account_public)) is None
+    assert UNTRUSTED in flaw(own, trust.operator)
 
 
 def test_account_of_another_operator() -> None:
     one, other = Trust(), Trust()
-    assert account_chain_problem(one.account, [other.operator]) is ChainProblem.UNKNOWN_ISSUER
-    assert account_chain_problem(one.account, [other.operator, one.operator]) is None
-    assert account_chain_problem(one.account, []) is ChainProblem.UNKNOWN_ISSUER
-    assert account_chain_problem(one.operator, [one.operator]) is ChainProblem.WRONG_TYPE
-    forged = replace(one.account, signature_valid=False)
-    assert account_chain_problem(forged, [one.operator]) is ChainProblem.BAD_SIGNATURE
+    assert UNTRUSTED in flaw(one.account, other.operator)
+    assert not flaw(one.account, other.operator, one.operator)
+    assert "expected type account" in flaw(one.operator, one.operator)
+    assert "invalid signature" in flaw(replace(one.account, signature_valid=False), one.operator)
     foreign = replace(one.operator, issuer=other.operator.subject)
-    assert operator_chain_problem(foreign) is ChainProblem.UNKNOWN_ISSUER
-
-
-def test_bearer_users_where_the_account_forbids_them() -> None:
-    trust = Trust(disallow_bearer=True)
-    assert trust.problem(trust.user(trust.account_seed, bearer=True)) is ChainProblem.BEARER_REFUSED
-    assert trust.problem(trust.user(trust.account_seed)) is None
+    assert operator_flaw(token_of(foreign)) == "is signed by another operator"
 
 
 @pytest.mark.parametrize(
     ("expires_at", "not_before", "expected"),
     [
-        (None, None, Validity.VALID),
-        (NOW, None, Validity.EXPIRED),
-        (NOW + 1, None, Validity.EXPIRING_SOON),
-        (NOW + 100, None, Validity.EXPIRING_SOON),
-        (NOW + 101, None, Validity.VALID),
-        (None, NOW, Validity.VALID),
-        (None, NOW + 1, Validity.NOT_YET_VALID),
-        (NOW - 1, NOW + 1, Validity.EXPIRED),
+        (None, None, None),
+        (NOW, None, "it has expired"),
+        (NOW + 1, None, None),
+        (None, NOW, None),
+        (None, NOW + 1, "it is not valid yet"),
+        (NOW - 1, NOW + 1, "it has expired"),
     ],
 )
-def test_validity(expires_at: int | None, not_before: int | None, expected: Validity) -> None:
-    jwt = replace(decode(OPERATOR), expires_at=expires_at, not_before=not_before)
-    assert validity(jwt, NOW, 100) is expected
+def test_validity(expires_at: int | None, not_before: int | None, expected: str | None) -> None:
+    assert untimely(expires_at, not_before, NOW) == expected
 
 
 def test_credentials_file() -> None:
