@@ -11,9 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.formats.nats.edit import EditError, remove_key, set_source, set_value, source_at, spelled
-
-TAG: Final = "!jetstream"
-"""Tag of a server that gets no streams. An interrupted join with a record of version 1 can have left it."""
+from symphony_doctor.safety.preflight import NO_PLACEMENT_TAG
 
 _OWN: Final = (
     ("server_name",),
@@ -126,11 +124,11 @@ def clustered_config(text: str, block: str | None, network: NodeNetwork, file: s
 
 
 def without_tag(text: str, file: str) -> str:
-    """Return a nats.config without ``TAG``."""
+    """Return a nats.config without ``NO_PLACEMENT_TAG``."""
     tags = source_at(text, file, ("server_tags",))
-    if tags is None or TAG not in tags:
+    if tags is None or NO_PLACEMENT_TAG not in tags:
         return text
-    inner = tags[1:-1].replace(spelled(TAG), "").strip().strip(",").strip()
+    inner = tags[1:-1].replace(spelled(NO_PLACEMENT_TAG), "").strip().strip(",").strip()
     return (
         set_source(text, file, ("server_tags",), f"[ {inner} ]") if inner else remove_key(text, file, ("server_tags",))
     )
@@ -205,4 +203,4 @@ def _rebased(text: str, file: str, moved: tuple[str, str]) -> str:
     return text
 
 
-__all__ = ["TAG", "EditError", "NodeNetwork", "clustered_config", "joining_config", "without_tag"]
+__all__ = ["NO_PLACEMENT_TAG", "EditError", "NodeNetwork", "clustered_config", "joining_config", "without_tag"]

@@ -7,15 +7,18 @@ import contextlib
 import json
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 import nats.errors
 from nats.aio.client import Client
 
+from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 
 WINDOW: Final = 3.0
 """Seconds to wait for all servers to respond to a broadcast request."""
+
+T = TypeVar("T")
 
 _POLL: Final = 0.25
 
@@ -44,6 +47,36 @@ def raise_if_refused(answer: Mapping[str, Any]) -> None:
     if code := error_code(answer):
         reason = answer["error"].get("description", "unknown reason")
         raise RepairFailed(f"the server refused the change: {reason} ({code})")
+
+
+async def ask_servers(
+    client: Client,
+    subject: str,
+    body: bytes,
+    read: Callable[[bytes], T],
+    enough: Callable[[list[T]], bool],
+    seconds: float,
+) -> list[T] | None:
+    """Send a request to all servers. Return the responses when there are ``enough``, or after ``seconds``.
+
+    ``None`` means that no server listens. A lost connection, or a response that is not JSON, ends the list early.
+    """
+    answers: list[T] = []
+    with contextlib.suppress(TimeoutError, nats.errors.Error, OSError, ValueError, *NOT_JSON):
+        inbox = client.new_inbox()
+        subscription = await client.subscribe(inbox)
+        try:
+            await client.publish(subject, body, reply=inbox)
+            async with asyncio.timeout(seconds):
+                while not enough(answers):
+                    message = await subscription.next_msg(timeout=seconds)
+                    if message.headers and message.headers.get("Status") == "503":
+                        return None
+                    answers.append(read(message.data))
+        finally:
+            with contextlib.suppress(nats.errors.Error, OSError):
+                await subscription.unsubscribe()
+    return answers
 
 
 class Connection:
@@ -80,24 +113,10 @@ class Connection:
 
     async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
         """Send a request to all servers, and return up to ``expect`` responses that arrive in time."""
-        client = self._connected()
-        answers: list[bytes] = []
-        subscription = None
-        try:
-            inbox = client.new_inbox()
-            subscription = await client.subscribe(inbox)
-            await client.publish(subject, body, reply=inbox)
-            async with asyncio.timeout(min(self._window, self._seconds)):
-                while len(answers) < expect:
-                    message = await subscription.next_msg(timeout=self._seconds)
-                    if message.headers and message.headers.get("Status") == "503":
-                        raise RepairFailed(f"no server responds to {subject} for this user")
-                    answers.append(message.data)
-        except (TimeoutError, nats.errors.Error, OSError):
-            pass  # the caller detects missing responses by their number
-        if subscription is not None:
-            with contextlib.suppress(nats.errors.Error, OSError):
-                await subscription.unsubscribe()
+        seconds = min(self._window, self._seconds)
+        answers = await ask_servers(self._connected(), subject, body, bytes, lambda got: len(got) >= expect, seconds)
+        if answers is None:
+            raise RepairFailed(f"no server responds to {subject} for this user")
         return tuple(answers)
 
     async def change(self, subject: str, body: object) -> dict[str, Any]:

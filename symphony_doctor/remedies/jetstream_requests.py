@@ -6,7 +6,6 @@ import asyncio
 import json
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from typing import Any, Final
 
 import nats.errors
@@ -16,6 +15,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.remedies.connection import ask_servers
 from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable, upstreams
 
 _PAGE: Final = 256
@@ -258,21 +258,14 @@ async def _ask_server(
 ) -> dict[str, Any] | None:
     """Query a monitoring endpoint of one server by its name; ``None`` if it does not respond."""
     body = json.dumps({"server_name": server, "exact_match": True, **(options or {})}).encode()
-    inbox = system.new_inbox()
-    with suppress(TimeoutError, nats.errors.Error, OSError, ValueError):
-        answers = await system.subscribe(inbox)
-        try:
-            await system.publish(f"$SYS.REQ.SERVER.PING.{endpoint}", body, reply=inbox)
-            async with asyncio.timeout(seconds):
-                # before 2.12, each server responds whose name contains this one
-                while True:
-                    answer = json.loads((await answers.next_msg(timeout=seconds)).data)
-                    if answer["server"]["name"] == server:
-                        break
-        finally:
-            await answers.unsubscribe()
-        return answer["data"] if isinstance(answer.get("data"), dict) else None
-    return None
+
+    def is_there(answers: list[Any]) -> bool:
+        # before 2.12, each server responds whose name contains this one
+        return bool(answers) and answers[-1]["server"]["name"] == server
+
+    answers = await ask_servers(system, f"$SYS.REQ.SERVER.PING.{endpoint}", body, json.loads, is_there, seconds) or []
+    data = answers[-1].get("data") if is_there(answers) else None
+    return data if isinstance(data, dict) else None
 
 
 def _joined(one: StreamRecord, other: StreamRecord) -> StreamRecord:

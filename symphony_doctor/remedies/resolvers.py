@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import Final, TypeVar
 
 import msgspec
-import nats.errors
 from msgspec import Struct, field
 from nats.aio.client import Client
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, newest, trusted_jwts
-from symphony_doctor.formats.position import NOT_JSON
+from symphony_doctor.remedies.connection import ask_servers
 from symphony_doctor.sources.nats.monitoring import Envelope, Failure
 
 T = TypeVar("T")
@@ -122,17 +119,4 @@ async def _ask_all(
     system: Client, subject: str, payload: bytes, read: Callable[[bytes], T], expected: Callable[[list[T]], int]
 ) -> list[T]:
     """Send a request to all servers, and return the responses when all have arrived or the timeout passes."""
-    answers: list[T] = []
-    # the caller detects missing responses by their number; a pushed JWT can close this connection
-    with suppress(nats.errors.Error, OSError):
-        inbox = system.new_inbox()
-        subscription = await system.subscribe(inbox)
-        with suppress(TimeoutError, *NOT_JSON):
-            await system.publish(subject, payload, reply=inbox)
-            async with asyncio.timeout(_SECONDS):
-                while len(answers) < expected(answers):
-                    message = await subscription.next_msg(timeout=_SECONDS)
-                    if not message.headers:
-                        answers.append(read(message.data))
-        await subscription.unsubscribe()
-    return answers
+    return await ask_servers(system, subject, payload, read, lambda got: len(got) >= expected(got), _SECONDS) or []

@@ -13,12 +13,11 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Consumer, Stream
 from symphony_doctor.model.overview import FAULTY, Copy, CopyState, Placement
 from symphony_doctor.model.policy import replicas_wanted
+from symphony_doctor.model.sizes import size_words
 from symphony_doctor.reports._words import ascii_only, one_line, plural, shorten
 from symphony_doctor.reports.json_parts import json_parts
 
 SCHEMA: Final = "symphony-doctor/streams/v1"
-
-_UNITS: Final = (("TB", 2**40), ("GB", 2**30), ("MB", 2**20), ("KB", 2**10))
 
 
 class Filter(Struct, frozen=True):
@@ -105,7 +104,7 @@ def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
         "!" if row.is_faulty else "",
         *map(one_line, (row.stream.name, had, leader or _no_leader(placement), ", ".join(others))),
         f"{state.messages:,}" if state is not None else "",
-        size_words(state.stored_bytes) if state is not None else "",
+        size_words(state.stored_bytes, is_short=True) if state is not None else "",
         f"{state.consumers:,}" if state is not None and state.consumers else "",
         one_line(on_disk),
     ]
@@ -122,14 +121,6 @@ def _other(name: str, copy: Copy) -> str:
     if copy.state is CopyState.LAGGING:
         return f"{name} ({copy.lag:,} behind)"
     return f"{name} ({copy.state.value.upper()})" if copy.state in FAULTY else name
-
-
-def size_words(size: int) -> str:
-    """Return bytes in the unit of 1024 that leaves the shortest number: ``256 MB``."""
-    for unit, factor in _UNITS:
-        if size >= factor:
-            return f"{size / factor:.4g} {unit}"
-    return f"{size} B"
 
 
 def streams_json(cluster: Cluster, rows: tuple[StreamRow, ...]) -> Iterator[str]:

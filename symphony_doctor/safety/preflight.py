@@ -62,7 +62,7 @@ HEADROOM_PERCENT: Final = 10
 SMALL: Final = 16 * 1024 * 1024
 """Bytes that all changes together may add to a node whose room is unknown, as it is without the system account."""
 
-_NO_PLACEMENT: Final = "!jetstream"
+NO_PLACEMENT_TAG: Final = "!jetstream"
 
 
 class Change(Struct, frozen=True):
@@ -369,7 +369,9 @@ def _mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
         return Need(Shortage.PLACEMENT, "", sentence)
     if node.tags is None:
         return None
-    excluded = {_NO_PLACEMENT, *(tag[1:].lower() for tag in stream.tags if tag.startswith("!"))}.intersection(node.tags)
+    excluded = {NO_PLACEMENT_TAG, *(tag[1:].lower() for tag in stream.tags if tag.startswith("!"))}.intersection(
+        node.tags
+    )
     if excluded:
         return Need(Shortage.PLACEMENT, node.name, f"The server tag {min(excluded)} excludes {node.name}")
     lacking = [tag for tag in stream.tags if not tag.startswith("!") and tag.lower() not in node.tags]
