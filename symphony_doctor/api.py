@@ -33,12 +33,10 @@ from symphony_doctor.model.check import Because, Check, Parameter, RuleFunction,
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, HeldStream, Kind, Node
 from symphony_doctor.model.command import (
     EDITOR,
-    WAIT_HEALTHY,
     Command,
     Discard,
     Operation,
     SettingChange,
-    on_each,
     path_argument,
 )
 from symphony_doctor.model.configuration import (
@@ -49,6 +47,7 @@ from symphony_doctor.model.configuration import (
     Setting,
     SymphonyConfig,
 )
+from symphony_doctor.model.container_files import keeps_name
 from symphony_doctor.model.copies import Copies, Copy, Vote
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
 from symphony_doctor.model.finding import (
@@ -59,7 +58,6 @@ from symphony_doctor.model.finding import (
     Risk,
     Severity,
     Subject,
-    join_names,
 )
 from symphony_doctor.model.identity import Flaw, Located, OperatorIdentity, Preloaded, SeedReference, Tier, Token
 from symphony_doctor.model.instance import Instance
@@ -114,6 +112,34 @@ from symphony_doctor.model.server import (
 )
 from symphony_doctor.model.services import ClusterInfo, Ui, UiAnswer
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.steps import (
+    WAIT_HEALTHY,
+    AnyStep,
+    Aside,
+    ByHand,
+    CopyConfiguration,
+    CopyFiles,
+    Doctor,
+    Edit,
+    Goal,
+    Inspect,
+    MakeDirectory,
+    Move,
+    MoveAside,
+    Nats,
+    NodePath,
+    Pause,
+    ReadLog,
+    RemedyStep,
+    Restart,
+    Run,
+    Start,
+    Stop,
+    Unit,
+    Wait,
+    on_each,
+)
+from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.next_start import (
     SeparatingSetting,
     cannot_start,
@@ -125,10 +151,9 @@ from symphony_doctor.safety.next_start import (
 from symphony_doctor.safety.node_store import StreamKey, former_system_account, held_streams, will_be_clustered
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling
-from symphony_doctor.steps.container_files import keeps_name
 from symphony_doctor.steps.containers import pod_of, start_pod
 
-VERSION = 6
+VERSION = 7
 """Raised with each addition that a rule may rely on; what an older version had stays. See docs/writing-a-check.md."""
 
 Hands = ActionIO
@@ -147,11 +172,13 @@ def check(
     transient: bool = False,
     protects_data: bool = False,
     compares: bool = False,
+    repairs_start: bool = False,
 ) -> Callable[[RuleFunction], Check]:
     """Make a rule of a function; nothing is registered, the loader collects what a module holds.
 
     ``transient`` says that a cluster that starts may show it for some minutes, and that it passes by itself.
     ``protects_data`` puts its findings above all others. A check that ``compares`` nodes cannot pass on some of them.
+    With ``repairs_start``, its remedies may restart a node whose configuration or certificate is wrong.
     Raises ``ValueError`` where the metadata cannot be right: it is reported as a broken plugin.
     """
 
@@ -170,6 +197,7 @@ def check(
             transient=transient,
             protects_data=protects_data,
             compares=compares,
+            repairs_start=repairs_start,
         )
 
     return decorate
@@ -227,8 +255,11 @@ __all__ = [
     "AccountFile",
     "Action",
     "ActionIO",
+    "AnyStep",
+    "Aside",
     "Balancing",
     "Because",
+    "ByHand",
     "Certificate",
     "CertificateFile",
     "Check",
@@ -242,9 +273,13 @@ __all__ = [
     "ContainerExit",
     "Copies",
     "Copy",
+    "CopyConfiguration",
+    "CopyFiles",
     "Difference",
     "Discard",
     "Disk",
+    "Doctor",
+    "Edit",
     "Evidence",
     "EvidenceEntry",
     "EvidenceMissing",
@@ -255,11 +290,13 @@ __all__ = [
     "ForeignServer",
     "Forwarding",
     "Gap",
+    "Goal",
     "Greeting",
     "Hands",
     "Health",
     "HeldStream",
     "IngressRoute",
+    "Inspect",
     "Instance",
     "Iterable",
     "Iterator",
@@ -274,18 +311,24 @@ __all__ = [
     "LogEvent",
     "LogKind",
     "LostClient",
+    "MakeDirectory",
     "Mapping",
     "Mark",
     "MetaGroup",
     "MetaPeer",
     "MetaView",
     "Missing",
+    "Move",
+    "MoveAside",
+    "Nats",
     "NatsConfig",
     "Need",
     "Node",
+    "NodePath",
     "Obstacle",
     "Operation",
     "OperatorIdentity",
+    "Pause",
     "Ping",
     "Pod",
     "PodMount",
@@ -299,18 +342,22 @@ __all__ = [
     "Preloaded",
     "Probe",
     "Quorum",
+    "ReadLog",
     "Reason",
     "Refusal",
     "Remedy",
+    "RemedyStep",
     "RepairFailed",
     "RepairRefused",
     "RepairUncertain",
     "Replica",
+    "Restart",
     "Risk",
     "Route",
     "RouteAddress",
     "RouteGreeting",
     "RouteTrust",
+    "Run",
     "Running",
     "Same",
     "SeedReference",
@@ -323,8 +370,10 @@ __all__ = [
     "Severity",
     "Shortage",
     "Signer",
+    "Start",
     "State",
     "Step",
+    "Stop",
     "Store",
     "Stream",
     "StreamConfig",
@@ -338,9 +387,11 @@ __all__ = [
     "Token",
     "Ui",
     "UiAnswer",
+    "Unit",
     "UpstreamState",
     "Verdict",
     "Vote",
+    "Wait",
     "Wrapper",
     "cannot_start",
     "check",

@@ -6,13 +6,13 @@ from symphony_doctor.api import (
     Account,
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
     Iterator,
     Kind,
     Remedy,
+    Run,
     Same,
     Seen,
     Severity,
@@ -104,7 +104,7 @@ def _grant(cluster: Cluster, account: Account, tier: int) -> Remedy:
     return Remedy(
         "Add JetStream limits to the account on the host with the operator's keys, and push its JWT. Choose the limits",
         (
-            Command(("nsc", "edit", "account", *option("--name", name), *limits)),
-            Command(("nsc", "push", *option("--account", name))),
+            Run(("nsc", "edit", "account", *option("--name", name), *limits)),
+            Run(("nsc", "push", *option("--account", name))),
         ),
     )

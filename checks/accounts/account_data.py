@@ -7,16 +7,20 @@ import re
 from msgspec import Struct
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    Aside,
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterable,
     Iterator,
     Kind,
     Mapping,
+    MoveAside,
+    Nats,
+    NodePath,
     Prediction,
     Remedy,
     Risk,
@@ -31,7 +35,6 @@ from symphony_doctor.api import (
     held_streams,
     known,
     on_each,
-    path_argument,
     reported_accounts,
 )
 
@@ -198,8 +201,8 @@ def _renewal(account: str, paths: Mapping[str, str], nodes: Iterable[str], kept:
     return Remedy(
         f"If the account is still needed: {how}, with system-account credentials. Then restart the nodes one at a time",
         (
-            *(Command(("ls", "-l", path_argument(f"{path}/{account}/streams")), node) for node, path in paths.items()),
-            *on_each(paths, Command(("find", "accounts", "-path", f"*/{account}.jwt*"))),
+            *(Inspect(("ls", "-l", NodePath(f"{path}/{account}/streams")), node=node) for node, path in paths.items()),
+            *on_each(paths, Inspect(("find", NodePath("accounts"), "-path", f"*/{account}.jwt*"))),
             *(replace(each, node=kept[0] if kept else None) for each in push_commands(file)),
             *restart_commands(nodes, wait=WAIT_UP),
         ),
@@ -221,7 +224,7 @@ def _push_alone(account: str, paths: Mapping[str, str]) -> Remedy:
 def _purge(account: str) -> Remedy:
     return Remedy(
         "If the account was deleted on purpose, delete its streams on all servers, with system-account credentials",
-        (Command(("nats", "req", f"$JS.API.ACCOUNT.PURGE.{account}", "")),),
+        (Nats(("req", f"$JS.API.ACCOUNT.PURGE.{account}", ""), is_system=True),),
         Risk.DESTRUCTIVE,
     )
 
@@ -231,10 +234,7 @@ def _set_aside(account: str, paths: Mapping[str, str]) -> Remedy:
     return Remedy(
         "If the account was deleted on purpose, move its directory out of the store. The meta group does not know its "
         "streams",
-        tuple(
-            Command(("sudo", "mv", "-T", path_argument(f"{path}/{account}"), path_argument(f"{path}.{account}")), node)
-            for node, path in paths.items()
-        ),
+        tuple(MoveAside(f"{path}/{account}", Aside(f"{path}.{account}"), node=node) for node, path in paths.items()),
         Risk.DISRUPTIVE,
     )
 

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Account,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
@@ -24,7 +23,7 @@ from symphony_doctor.api import (
 
 from ..common.trust import account_holders
 from ..common.wording import DIVIDED, account_words
-from ..remedies.commands import option, push_commands
+from ..remedies.commands import option, push_commands, report
 
 
 @check(
@@ -149,7 +148,7 @@ def _clients(cluster: Cluster, account: Account, on: dict[str, int], most: float
             ),
             Remedy(
                 "List the clients of the account, with system-account credentials",
-                (Command(("nats", "server", "report", "connections", *option("--account", account.key))),),
+                (report("connections", *option("--account", account.key)),),
             ),
         )
 

@@ -10,9 +10,10 @@ from functools import cache
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AccountFile,
+    AnyStep,
+    Aside,
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Flaw,
@@ -21,8 +22,10 @@ from symphony_doctor.api import (
     Kind,
     Mapping,
     Missing,
+    MoveAside,
     OperatorIdentity,
     Remedy,
+    Run,
     Same,
     Seen,
     SettingChange,
@@ -33,14 +36,13 @@ from symphony_doctor.api import (
     check,
     held_streams,
     known,
-    path_argument,
 )
 
 from ..common.ongoing_complaints import duration
 from ..common.trust import account_flaw, account_issuers, is_trusted, partly_listed_keys, retired_keys
 from ..common.wording import DIVIDED, account_words, listing, verb
 from ..remedies.commands import edit, option, push_account, push_commands
-from ..remedies.procedures import aside, parent
+from ..remedies.procedures import parent
 
 _ACCOUNT_KEY = re.compile(r"A[A-Z2-7]{55}")
 
@@ -176,7 +178,7 @@ def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: M
                 Remedy(
                     "Push the account's JWT from the host with the operator's keys. Or add it to resolver_preload on "
                     "each node",
-                    (Command(("nsc", "push", *option("--account", token.name or key))),),
+                    (Run(("nsc", "push", *option("--account", token.name or key))),),
                 ),
             ),
         )
@@ -331,9 +333,7 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             if (flaw := account_flaw(file.token, account, operator)) is not None
         }
         if not _ACCOUNT_KEY.fullmatch(account):
-            yield _stray(
-                cluster, account, tuple(_path(cluster, node, account) for node in sorted(held)), tuple(sorted(held))
-            )
+            yield _stray(account, tuple(_path(cluster, node, account) for node in sorted(held)), tuple(sorted(held)))
             continue
         nodes = tuple(sorted(flaws))
         good = [(_path(cluster, node, account), node) for node in sorted(held) if node not in flaws]
@@ -355,7 +355,7 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             remedies=(push_account(good[0][0], account, good[0][1]),)
             if good
-            else _without_valid(cluster, account, nodes, bad, has_data=has_data(account)),
+            else _without_valid(account, nodes, bad, has_data=has_data(account)),
             severity=None if good or has_data(account) else Severity.WARNING,
         )
 
@@ -397,7 +397,7 @@ def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> 
             replace(own, title=f"If another cluster uses the same directory: {own.title}"),
             Remedy(
                 f"If no other cluster uses it, move these files aside on {listing(nodes)}. The accounts have no data",
-                _move_aside(cluster, held),
+                _move_aside(held),
             ),
         ),
         severity=Severity.WARNING,
@@ -405,19 +405,16 @@ def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> 
 
 
 _MOST_MOVED = 50
-"""Files in one command: a report of thousands of accounts stays readable."""
+"""Files in one remedy: a report of thousands of accounts stays readable."""
 
 
-def _move_aside(cluster: Cluster, files: Mapping[str, list[str]]) -> tuple[Command, ...]:
+def _move_aside(files: Mapping[str, list[str]]) -> tuple[AnyStep, ...]:
     """Return the commands that move files of resolver directories to a new one beside them, by node."""
-    commands = []
-    for node, paths in files.items():
-        kept = path_argument(aside(cluster, parent(paths[0])))
-        commands += [
-            Command(("sudo", "mkdir", "-p", kept), node),
-            Command(("sudo", "mv", *map(path_argument, paths[:_MOST_MOVED]), f"{kept}/"), node),
-        ]
-    return tuple(commands)
+    return tuple(
+        MoveAside(path, Aside(parent(paths[0]), f"/{path.rpartition('/')[2]}"), node=node)
+        for node, paths in files.items()
+        for path in paths[:_MOST_MOVED]
+    )
 
 
 def _data_test(cluster: Cluster) -> Callable[[str], bool]:
@@ -430,9 +427,7 @@ def _data_test(cluster: Cluster) -> Callable[[str], bool]:
     return lambda account: is_unknown or account in owners()
 
 
-def _without_valid(
-    cluster: Cluster, account: str, nodes: tuple[str, ...], paths: list[str], *, has_data: bool
-) -> tuple[Remedy, ...]:
+def _without_valid(account: str, nodes: tuple[str, ...], paths: list[str], *, has_data: bool) -> tuple[Remedy, ...]:
     """Renew the JWT of an account with data. Move a JWT without data aside, such as one of a former operator."""
     if has_data:
         return (
@@ -444,12 +439,12 @@ def _without_valid(
     return (
         Remedy(
             f"If the account is no longer needed, move its file aside on {listing(nodes)}. The account has no data",
-            _move_aside(cluster, {node: [path] for node, path in zip(nodes, paths, strict=True)}),
+            _move_aside({node: [path] for node, path in zip(nodes, paths, strict=True)}),
         ),
     )
 
 
-def _stray(cluster: Cluster, name: str, paths: tuple[str, ...], nodes: tuple[str, ...]) -> Finding:
+def _stray(name: str, paths: tuple[str, ...], nodes: tuple[str, ...]) -> Finding:
     """Report a file whose name is no account's key, such as a copy: no account depends on it."""
     return Finding(
         title=f"The resolver directory of {listing(nodes)} contains a stray file: {name}.jwt",
@@ -463,7 +458,7 @@ def _stray(cluster: Cluster, name: str, paths: tuple[str, ...], nodes: tuple[str
         remedies=(
             Remedy(
                 f"Move the file out of the resolver directory on {listing(nodes)}",
-                _move_aside(cluster, {node: [path] for node, path in zip(nodes, paths, strict=True)}),
+                _move_aside({node: [path] for node, path in zip(nodes, paths, strict=True)}),
             ),
         ),
         severity=Severity.INFO,

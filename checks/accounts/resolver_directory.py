@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
@@ -12,13 +11,14 @@ from symphony_doctor.api import (
     Kind,
     LogEvent,
     LogKind,
+    NodePath,
     Remedy,
+    Run,
     Seen,
     Severity,
     Subject,
     check,
     known,
-    path_argument,
 )
 
 from ..common.wording import plural
@@ -92,5 +92,5 @@ def _give_back(cluster: Cluster, node: str, directory: str) -> Remedy:
     return Remedy(
         f"On {node}, make the user that runs Symphony the owner of the resolver directory. Missing JWTs then arrive "
         "within minutes",
-        (Command(("sudo", "chown", "-R", f"--reference={model}", path_argument(directory)), node),),
+        (Run(("chown", "-R", "--reference", NodePath(model), NodePath(directory)), as_root=True, node=node),),
     )

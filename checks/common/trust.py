@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from symphony_doctor.api import (
     Certificate,
     Cluster,
-    Command,
     Flaw,
+    Inspect,
+    NodePath,
     OperatorIdentity,
     Remedy,
     Risk,
@@ -29,7 +30,7 @@ def renew(certificate: Certificate, nodes: tuple[str, ...]) -> Remedy:
     order = ", one node at a time" if len(nodes) > 1 else ""
     return Remedy(
         f"{reissue}. Install it on {listing(nodes)} at the path in nats.config, then restart Symphony there{order}",
-        on_each(nodes, Command(("grep", "-n", "cert_file", "nats.config")), RESTART),
+        on_each(nodes, Inspect(("grep", "-n", "cert_file", NodePath("nats.config"))), RESTART),
         Risk.DISRUPTIVE,
     )
 

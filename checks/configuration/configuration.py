@@ -8,11 +8,12 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     ConfigProblem,
+    CopyConfiguration,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     LogEvent,
@@ -21,9 +22,12 @@ from symphony_doctor.api import (
     Missing,
     NatsConfig,
     Node,
+    NodePath,
+    ReadLog,
     Reason,
     Remedy,
     Risk,
+    Run,
     Same,
     Seen,
     SettingChange,
@@ -40,7 +44,7 @@ from symphony_doctor.api import (
 )
 
 from ..common.wording import DIVIDED, STORE_FAILS
-from ..remedies.commands import RESTART, copy_files, copy_key, edit, open_file, restart
+from ..remedies.commands import RESTART, copy_key, edit, restart
 from ..remedies.starting import lacks_store_key
 
 _PLACE = re.compile(r"(?::\d+){1,2}$")
@@ -66,6 +70,7 @@ _NOT_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
         # they name the value that is needed
         *(Because(code, Same.SUBJECT | Same.NODES) for code in ("RT001", "RT004", "ID002")),
     ),
+    repairs_start=True,
 )
 def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """symphony.config or nats.config is missing or invalid, so the server does not start.
@@ -165,7 +170,7 @@ def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool 
             *correct,
             Remedy(
                 f"Check {name} on {node.name}, and correct its contents or permissions",
-                on_each((node.name,), Command(("ls", "-l", path))),
+                on_each((node.name,), Inspect(("ls", "-l", NodePath(path)))),
             ),
         ),
     )
@@ -176,7 +181,7 @@ def _recode(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
     if encoding is not None:
         return edit(file, (node.name,), f"convert it from {encoding} to UTF-8 without a byte order mark")
     # the bytes before the first printable character: a second run removes nothing
-    remove = Command(("env", "LC_ALL=C", "sed", "-i", "--follow-symlinks", "1s/^[^ -~]*//", path))
+    remove = Run(("env", "LC_ALL=C", "sed", "-i", "--follow-symlinks", "1s/^[^ -~]*//", NodePath(path)))
     return Remedy(
         f"Remove the invisible byte order mark from {file} on {node.name}. Then restart Symphony there",
         on_each((node.name,), remove, RESTART),
@@ -234,10 +239,8 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
                         f"Find the cause on {node.name}, which is usually a full or read-only disk",
                         on_each(
                             (node.name,),
-                            Command(("df", "-h")),
-                            Command(
-                                ("sudo", "journalctl", "-u", "symphony", "--no-pager"), pipe=("grep", "-i", "DISABLED")
-                            ),
+                            Inspect(("df", "-h"), is_inside=True),
+                            ReadLog(grep=("-i", "DISABLED")),
                         ),
                     ),
                     restart((node.name,), "after you fix the cause, a restart enables JetStream"),
@@ -270,7 +273,13 @@ def _with_jetstream(cluster: Cluster, enabled: Mapping[str, Seen[bool]]) -> str 
     )
 
 
-@check("CF006", name="setup-incomplete", severity=Severity.ERROR, needs=(Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG))
+@check(
+    "CF006",
+    name="setup-incomplete",
+    severity=Severity.ERROR,
+    needs=(Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG),
+    repairs_start=True,
+)
 def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An instance still shows the setup wizard: its configuration contains no identity.
 
@@ -334,7 +343,7 @@ def _copy(source: str, node: str) -> Remedy:
     return Remedy(
         f"Copy symphony.config and nats.config from {source} to {node}. In the copy, set the node's own "
         f"network.uiport, server_name, ports and cluster block. Then restart Symphony on {node}",
-        on_each((node,), copy_files(source, "."), open_file("symphony.config", "nats.config"), RESTART),
+        on_each((node,), CopyConfiguration(source), RESTART),
         Risk.DISRUPTIVE,
     )
 
@@ -355,6 +364,7 @@ _NEEDS_START = "not supported"
     severity=Severity.WARNING,
     needs=(Kind.NATS_CONFIG, Kind.SERVER, Kind.LOG),
     explained_by=(*DIVIDED, *(Because(code, Same.NODES) for code in _FILE_RULES)),
+    repairs_start=True,
 )
 def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A server runs with a former nats.config: the file has changed since, or the server refused to reload it.

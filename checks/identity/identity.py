@@ -5,7 +5,7 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
+    Doctor,
     Evidence,
     EvidenceEntry,
     Finding,
@@ -258,7 +258,7 @@ def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
     return (
         Remedy(
             f"Use `symphony-doctor join` to give all nodes the identity and data of {primary}. Check its plan first",
-            (Command(("symphony-doctor", "join", *places, "--dry-run")),),
+            (Doctor("join", (*places, "--dry-run")),),
         ),
     )
 

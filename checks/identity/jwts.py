@@ -7,11 +7,11 @@ from typing import TypeGuard
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Flaw,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     Located,
@@ -42,6 +42,7 @@ from ..remedies.commands import WAIT_UP, edit, option, push_commands, restart, r
     needs=(Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG),
     # a file that is cut off ends within a JWT most often
     explained_by=(Because("ID004", Same.NODES), Because("CF001", Same.NODES), Because("AC009", Same.NODES)),
+    repairs_start=True,
 )
 def jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A JWT in a configuration file is damaged, of the wrong kind, or signed by an untrusted key.
@@ -245,7 +246,7 @@ def _refused_credentials(cluster: Cluster, given: tuple[Located[Token], ...]) ->
             remedies=(
                 Remedy(
                     "Use other credentials, or create new ones on the host with the account's keys",
-                    (Command(("nsc", "describe", "user", *option("--name", user.name or user.subject))),),
+                    (Inspect(("nsc", "describe", "user", *option("--name", user.name or user.subject))),),
                 ),
             ),
         )
@@ -270,7 +271,7 @@ def _credentials(given: tuple[Located[Token], ...], now: float, soon_days: int) 
             remedies=(
                 Remedy(
                     "Reissue the credentials on the host with the account's keys",
-                    (Command(("nsc", "describe", "user", *option("--name", token.name or token.subject))),),
+                    (Inspect(("nsc", "describe", "user", *option("--name", token.name or token.subject))),),
                 ),
             ),
             severity=severity,

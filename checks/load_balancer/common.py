@@ -6,26 +6,26 @@ from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
 from symphony_doctor.api import (
-    EDITOR,
     LOOPBACK_HOSTS,
     Balancing,
     Cluster,
-    Command,
+    Edit,
     Evidence,
     Gap,
     Listeners,
     Missing,
     Node,
+    NodePath,
     Pool,
     PoolServer,
     Remedy,
     Risk,
+    Run,
     Seen,
     Service,
     SettingChange,
     State,
     known,
-    path_argument,
 )
 
 from ..common.route_targets import is_address
@@ -129,13 +129,13 @@ def enable(placed: PoolInFile, servers: str) -> str:
 def change(placed: PoolInFile, where: str, what: str) -> Remedy:
     """Edit the load balancer's file where it stands, test it, and reload without dropping connections."""
     file, _, line = where.rpartition(":")
-    name = path_argument(placed.path)
-    tests: dict[str, tuple[str, ...]] = {
+    name = NodePath(placed.path)
+    tests: dict[str, tuple[str | NodePath, ...]] = {
         "nginx": ("nginx", "-t"),
         "HAProxy": ("haproxy", "-c", "-f", name),
         "Caddy": ("caddy", "validate", "--adapter", "caddyfile", "--config", name),
     }
-    edit = Command((EDITOR, file), SOURCE, change=SettingChange("", line=int(line) if line.isdecimal() else 0))
+    edit = Edit((file,), SettingChange("", line=int(line) if line.isdecimal() else 0), node=SOURCE)
     if placed.program == LABELS:
         recreate = (
             "Then run `docker compose up -d --no-deps SERVICE` for one node at a time, while all others are healthy. "
@@ -146,10 +146,10 @@ def change(placed: PoolInFile, where: str, what: str) -> Remedy:
     if test is None:
         # Traefik loads a dynamic configuration as soon as it is written
         return Remedy(f"Edit {where} on the load balancer: {what}", (edit,), Risk.SAFE)
-    reload = ("sudo", "systemctl", "reload", placed.program.lower())
+    reload = Run(("systemctl", "reload", placed.program.lower()), as_root=True, node=SOURCE, is_joined=True)
     return Remedy(
         f"Edit {where} on the load balancer: {what}. Then test and reload",
-        (edit, Command(("sudo", *test), SOURCE, then=reload)),
+        (edit, Run(test, as_root=True, node=SOURCE), reload),
         Risk.SAFE,
     )
 

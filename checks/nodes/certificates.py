@@ -26,7 +26,7 @@ from ..remedies.commands import restart
 _LABELS = {Port.CLIENT: "client", Port.ROUTE: "route", Port.WEBSOCKET: "WebSocket", Port.UI: "UI"}
 
 
-@check("SV003", name="tls-expiry", severity=Severity.ERROR, needs=(Kind.CERTIFICATES,))
+@check("SV003", name="tls-expiry", severity=Severity.ERROR, needs=(Kind.CERTIFICATES,), repairs_start=True)
 def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | Gap]:
     """A certificate of a NATS, WebSocket or UI port has expired, is not valid yet, or expires soon.
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
@@ -26,6 +25,7 @@ from symphony_doctor.api import (
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import DIVIDED, listing, short_key
+from ..remedies.commands import report
 
 _LIMITS = {
     "Maximum Message Payload Exceeded": ("The messages of ", "max_payload"),
@@ -33,7 +33,7 @@ _LIMITS = {
 }
 """By the reason of the server, what exceeds which setting."""
 
-_CLOSED = Command(("nats", "server", "report", "connections", "--state", "closed"))
+_CLOSED = report("connections", "--state", "closed")
 
 
 @check(
@@ -268,7 +268,7 @@ def _denied(client: str, subjects: dict[str, list[tuple[str, LogEvent]]]) -> Fin
             Remedy(
                 "Add the subject to the permissions of the user or of its role, and give the client new credentials. "
                 "This shows the clients with their users",
-                (Command(("nats", "server", "report", "connections")),),
+                (report("connections"),),
             ),
         ),
     )

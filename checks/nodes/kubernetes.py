@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    AnyStep,
     Because,
+    ByHand,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
     IngressRoute,
+    Inspect,
     Iterator,
     Kind,
     Missing,
@@ -18,18 +20,19 @@ from symphony_doctor.api import (
     Reason,
     Remedy,
     Risk,
+    Run,
     Same,
     Seen,
     Severity,
+    Start,
     Subject,
     check,
     keeps_name,
     known,
-    start_pod,
 )
 
 from ..common.wording import listing, verb
-from ..remedies.commands import container_name, describe_container
+from ..remedies.commands import container_name, describe_container, report
 from ..remedies.starting import fatal_line
 
 
@@ -37,12 +40,12 @@ def _kind(pod: Pod) -> str:
     return "pod" if pod.namespace else "container"
 
 
-def _logs(pod: Pod) -> Command:
+def _logs(pod: Pod) -> AnyStep:
     name = container_name(pod.name)
     if not pod.namespace:
-        return Command(("docker", "logs", "--tail=50", *name))
+        return Inspect(("docker", "logs", "--tail=50", *name))
     last = ("--previous", "--tail=50")
-    return Command(("kubectl", "-n", pod.namespace, "logs", *last, "-c", pod.container, *name))
+    return Inspect(("kubectl", "-n", pod.namespace, "logs", *last, "-c", pod.container, *name))
 
 
 @check(
@@ -88,7 +91,7 @@ def pod_restarting(
             title = f"Pod {pod.name} is stopped for a repair"
             remedy = Remedy(
                 "Complete the repair, or undo it with `symphony-doctor fix undo`. Only then start the pod",
-                start_pod(pod),
+                (ByHand(heading="Complete the repair, or undo it"), Start(node=node, is_prepared=True)),
                 Risk.DISRUPTIVE,
             )
         elif killed:
@@ -162,7 +165,7 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
                 Remedy(
                     "Keep the store on a volume (in a Helm chart: persistence). Do not delete the container before its "
                     "streams have replicas on other nodes",
-                    (Command(("nats", "server", "report", "jetstream")), describe_container(pod)),
+                    (report("jetstream"), describe_container(pod)),
                 ),
             ),
         )
@@ -179,7 +182,7 @@ def _store_not_mounted(node: str, path: str) -> Finding:
             Remedy(
                 f"For one node at a time: stop its container, copy {path} out of it (docker cp), mount the copy in "
                 "the Compose file, and start it. Do not delete the container before",
-                (Command(("nats", "server", "report", "jetstream")),),
+                (report("jetstream"),),
             ),
         ),
     )
@@ -226,7 +229,7 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
                 Remedy(
                     f"Spread the pods over {kind}s: set topologySpreadConstraints or podAntiAffinity in the Helm chart",
                     (
-                        Command(
+                        Inspect(
                             ("kubectl", "get", "nodes", *(("-L", "topology.kubernetes.io/zone") if is_zone else ()))
                         ),
                     ),
@@ -272,7 +275,7 @@ def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies=(
             Remedy(
                 "Create a PodDisruptionBudget with maxUnavailable: 1 for the labels of these pods",
-                (Command(("kubectl", "-n", namespace, "get", "pods", "--show-labels")),),
+                (Inspect(("kubectl", "-n", namespace, "get", "pods", "--show-labels")),),
             ),
         ),
     )
@@ -367,7 +370,7 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
                 Remedy(
                     "Keep each client on one pod: set sessionAffinity: ClientIP in the Service, or an annotation for "
                     "affinity in its Ingress",
-                    (Command(("kubectl", "-n", namespace, "describe", "service", *container_name(name))),),
+                    (Inspect(("kubectl", "-n", namespace, "describe", "service", *container_name(name))),),
                 ),
             ),
         )
@@ -412,7 +415,7 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies=(
             Remedy(
                 "Run the nodes in a StatefulSet, or set a fixed server_name in the nats.config of each node",
-                (Command(("kubectl", "-n", namespace, "get", "deployments,statefulsets,persistentvolumeclaims")),),
+                (Inspect(("kubectl", "-n", namespace, "get", "deployments,statefulsets,persistentvolumeclaims")),),
             ),
         ),
     )
@@ -468,7 +471,7 @@ def _deadlocks(pod: Pod, route_labels: set[str]) -> Iterator[tuple[str, Remedy]]
     """Yield the title and the remedy for each object that waits until a pod is ready."""
     kubectl = ("kubectl", "-n", pod.namespace)
     if isinstance(pod.starts_in_order, Seen) and pod.starts_in_order.value:
-        show = Command((*kubectl, "describe", "statefulset", *container_name(pod.workload.partition(" ")[2])))
+        show = Inspect((*kubectl, "describe", "statefulset", *container_name(pod.workload.partition(" ")[2])))
         change = "Let the readiness and startup probes use /api/v1/ping in the values of the Helm chart"
         yield f"{pod.workload} starts each pod only after the previous one is ready", Remedy(change, (show,))
     if pod.hidden_by and pod.hidden_by in route_labels:
@@ -476,7 +479,7 @@ def _deadlocks(pod: Pod, route_labels: set[str]) -> Iterator[tuple[str, Remedy]]
         change = "Set publishNotReadyAddresses in the Service, and in the Helm chart"
         yield (
             f"Service {pod.hidden_by} hides pods from routes until they are ready",
-            Remedy(change, (Command((*kubectl, *patch)),)),
+            Remedy(change, (Run((*kubectl, *patch)),)),
         )
 
 
@@ -510,7 +513,7 @@ def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
                 found.setdefault((route, *fault), []).append(node.name)
     for (route, what, change), nodes in found.items():
         namespace, backend = pods[nodes[0]].value.namespace, f"{route.service}:{route.service_port}"
-        show = Command(("kubectl", "-n", namespace, "describe", "ingress", *container_name(route.ingress)))
+        show = Inspect(("kubectl", "-n", namespace, "describe", "ingress", *container_name(route.ingress)))
         yield Finding(
             title=f"Ingress {route.ingress} {what}",
             detail="No client can connect through this rule.",

@@ -6,14 +6,17 @@ import re
 from collections.abc import Iterable
 
 from symphony_doctor.api import (
+    AnyStep,
     Because,
     Cluster,
-    Command,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     LogKind,
+    Nats,
+    NodePath,
     Remedy,
     Same,
     Severity,
@@ -24,7 +27,7 @@ from symphony_doctor.api import (
 
 from ..common.ongoing_complaints import Complaint, current_logs, ongoing_complaints
 from ..common.wording import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, account_words, listing, verb
-from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, nats, reach, read_log
+from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, reach, read_log, show
 
 _QUORUM = (
     Because("QU001", Same.CLUSTER),
@@ -153,24 +156,30 @@ def log_account_jetstream(
             remedies=(
                 Remedy(
                     "Compare the account's JWT on every node, in the node's Symphony directory",
-                    on_each((node.name for node in cluster.nodes), Command(("ls", "-l", file))),
+                    on_each((node.name for node in cluster.nodes), Inspect(("ls", "-l", NodePath(file)))),
                 ),
                 Remedy(
                     "List the accounts of each resolver, with system-account credentials",
-                    (Command(("nats", "req", "--replies", "0", "--raw", "$SYS.REQ.CLAIMS.LIST", "")),),
+                    (
+                        Nats(
+                            ("req", "--replies", "0", "--raw", "$SYS.REQ.CLAIMS.LIST", ""),
+                            changes=False,
+                            is_system=True,
+                        ),
+                    ),
                 ),
             ),
         )
 
 
-def _find_refusal(refusal: str, bucket: str) -> tuple[str, Command]:
+def _find_refusal(refusal: str, bucket: str) -> tuple[str, AnyStep]:
     """Return why the servers refuse to create a bucket, and the command that shows it.
 
     The reason is empty where the line contains no error that a retry cannot repair.
     """
-    streams, account = Command(("nats", "stream", "ls", "-a")), Command(("nats", "account", "info"))
-    same_name = nats("stream", "info", name=f"KV_{bucket}") if bucket else streams
-    same_subjects = Command((*streams.arguments, "--subject", f"$KV.{bucket}.>")) if bucket else streams
+    streams, account = show("stream", "ls", "-a"), show("account", "info")
+    same_name = show("stream", "info", name=f"KV_{bucket}") if bucket else streams
+    same_subjects = show(*streams.words, "--subject", f"$KV.{bucket}.>") if bucket else streams
     refusals = {
         "name": ("a stream with this name has a different configuration", same_name),
         "subjects": ("another stream has its subjects", same_subjects),

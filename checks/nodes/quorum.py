@@ -97,7 +97,7 @@ def _without_quorum(cluster: Cluster, up: int) -> Remedy:
     unseen = [node.name for node in cluster.nodes if node not in there]
     if not unseen or not has_no_stream(cluster, there):
         return rescue(up // 2 + 1, lost_peers(cluster))
-    remedy = form_again(cluster, there)
+    remedy = form_again(there)
     return replace(
         remedy, title=f"If {listing(unseen)} {verb(len(unseen), 'does', 'do')} not exist: {remedy.title.lower()}"
     )

@@ -7,12 +7,12 @@ from itertools import pairwise
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     FatalLine,
     FatalReason,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     Log,
@@ -21,12 +21,13 @@ from symphony_doctor.api import (
     Same,
     Severity,
     Subject,
+    Unit,
     check,
     known,
 )
 
 from ..common.wording import minute_words
-from ..remedies.commands import SYSTEMD, read_log
+from ..remedies.commands import read_log
 from ..remedies.starting import NAMED_PORT, fatal_line, list_loading
 
 
@@ -107,11 +108,7 @@ def _interrupted(node: Node, log: Log, times: int) -> Finding:
                 "startupProbe of a pod, or start_period of a container",
                 (
                     *read_log((node.name,), 200),
-                    Command(
-                        ("systemctl", "show", "symphony", "--property=TimeoutStartUSec,WatchdogUSec"),
-                        node.name,
-                        comment=SYSTEMD,
-                    ),
+                    Inspect(("systemctl", "show", Unit(), "--property=TimeoutStartUSec,WatchdogUSec"), node=node.name),
                 ),
             ),
         ),
@@ -136,8 +133,11 @@ def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
                 f"Find out what ends the server of {node}",
                 (
                     *read_log((node,), 200),
-                    Command(
-                        ("sudo", "journalctl", "-k", "--no-pager"), node, pipe=("grep", "-i", "-A3", "out of memory")
+                    Inspect(
+                        ("journalctl", "-k", "--no-pager"),
+                        as_root=True,
+                        pipe=("grep", "-i", "-A3", "out of memory"),
+                        node=node,
                     ),
                 ),
             ),
@@ -147,7 +147,7 @@ def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
 
 def _started_twice(node: str, fatal: FatalLine, starts: int) -> Finding:
     port = NAMED_PORT.search(fatal.text)
-    sockets = Command(("sudo", "ss", "-ltnp", *(("sport", "=", f":{port[1]}") if port else ())), node)
+    sockets = Inspect(("ss", "-ltnp", *(("sport", "=", f":{port[1]}") if port else ())), as_root=True, node=node)
     return Finding(
         title=f"A second process of {node} is started repeatedly, but its ports are in use",
         detail="Each start also opens the store of the running server, which can damage it.",
@@ -159,8 +159,8 @@ def _started_twice(node: str, fatal: FatalLine, starts: int) -> Finding:
                 f"Find both processes of {node}, and stop the one that its service manager does not start",
                 (
                     sockets,
-                    Command(("systemctl", "status", "symphony", "--no-pager"), node),
-                    Command(("docker", "ps"), node),
+                    Inspect(("systemctl", "status", Unit(), "--no-pager"), node=node),
+                    Inspect(("docker", "ps"), node=node),
                 ),
             ),
         ),

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     LogEvent,
@@ -17,12 +19,14 @@ from symphony_doctor.api import (
     Node,
     Remedy,
     Risk,
+    Run,
     Same,
     Seen,
     Server,
     Severity,
     State,
     Subject,
+    Unit,
     check,
     known,
     size_words,
@@ -30,7 +34,7 @@ from symphony_doctor.api import (
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import FULL_DISK
-from ..remedies.commands import RESTART, describe_container, edit
+from ..remedies.commands import RESTART, describe_container, edit, report
 
 
 @check(
@@ -97,7 +101,7 @@ def _connections(node: str, seen: Seen[Server]) -> Finding:
         remedies=(
             Remedy(
                 "Find out which clients hold the connections, with system-account credentials",
-                (Command(("nats", "server", "report", "connections", "--sort", "uptime")),),
+                (report("connections", "--sort", "uptime"),),
             ),
             edit("nats.config", (node,), "raise max_connections, if all of these clients are needed"),
         ),
@@ -130,9 +134,9 @@ def _files(node: str, event: LogEvent) -> Finding:
             Remedy(
                 f"On {node}, set LimitNOFILE=65536 in section [Service] of the Symphony service, then restart it",
                 (
-                    Command(("systemctl", "show", "symphony", "--property=LimitNOFILE"), node),
-                    Command(("sudo", "systemctl", "edit", "symphony"), node),
-                    Command(RESTART.arguments, node, operation=RESTART.operation),
+                    Inspect(("systemctl", "show", Unit(), "--property=LimitNOFILE"), node=node),
+                    Run(("systemctl", "edit", Unit()), as_root=True, node=node),
+                    replace(RESTART, node=node),
                 ),
                 Risk.DISRUPTIVE,
             ),
@@ -150,7 +154,7 @@ def _requests(node: str, event: LogEvent) -> Finding:
         remedies=(
             Remedy(
                 "Find out which clients send the most messages, with system-account credentials",
-                (Command(("nats", "server", "report", "connections", "--sort", "in-msgs")),),
+                (report("connections", "--sort", "in-msgs"),),
             ),
         ),
     )
@@ -216,7 +220,7 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
             remedies=(
                 Remedy(
                     f"Check the disk of {name} for errors, a lost network volume or a used-up quota",
-                    (Command(("sudo", "journalctl", "-k", "-n", "50", "--no-pager"), name),),
+                    (Inspect(("journalctl", "-k", "-n", "50", "--no-pager"), as_root=True, node=name),),
                 ),
             ),
             severity=None if waits.waiting >= _STALLED else Severity.WARNING,
@@ -327,11 +331,11 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
         )
 
 
-def _shown_limit(node: Node, setting: str) -> Command:
+def _shown_limit(node: Node, setting: str) -> AnyStep:
     """Return the command that shows a limit of a node: of its pod, else the setting of its unit."""
     if isinstance(node.pod, Seen):
         return describe_container(node.pod.value)
-    return Command(("systemctl", "show", "symphony", f"--property={setting}"), node.name)
+    return Inspect(("systemctl", "show", Unit(), f"--property={setting}"), node=node.name)
 
 
 def _stalled(node: Node, event: LogEvent, throttled_percent: float) -> Finding:
@@ -352,7 +356,7 @@ def _stalled(node: Node, event: LogEvent, throttled_percent: float) -> Finding:
     else:
         remedy = Remedy(
             f"Find out whether {name} lacks processor time (cpu) or has a slow disk (io)",
-            (Command(("grep", "avg", "/proc/pressure/cpu", "/proc/pressure/io"), name),),
+            (Inspect(("grep", "avg", "/proc/pressure/cpu", "/proc/pressure/io"), is_inside=True, node=name),),
         )
     return Finding(
         title=title,

@@ -5,16 +5,17 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     Evidence,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     Missing,
     Node,
     Ping,
+    ReadLog,
     Remedy,
     Risk,
     Same,
@@ -22,6 +23,7 @@ from symphony_doctor.api import (
     Server,
     Severity,
     Subject,
+    Wait,
     check,
     groups,
     known,
@@ -40,7 +42,7 @@ from ..common.wording import (
     plural,
     verb,
 )
-from ..remedies.commands import LIST_SERVERS, option, restart
+from ..remedies.commands import LIST_SERVERS, option, report, restart
 
 _DAY, _HOUR = 86_400, 3600
 _MOST_DIGITS = 20
@@ -117,7 +119,7 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
                 *((restart((node,), "the server then loads the stream"),) if _misses_stream(problems) else ()),
                 Remedy(
                     f"Check the log of {node} from the time when the problem began",
-                    (Command(("sudo", "journalctl", "-u", "symphony", "-n", "200", "--no-pager"), node),),
+                    (ReadLog(200, node=node),),
                 ),
             ),
             severity=Severity.INFO if is_copying else None,
@@ -209,7 +211,7 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies=(
             Remedy(
                 f"Upgrade {listing(behind)} to {newest}, one node at a time, and wait for each to be healthy",
-                (LIST_SERVERS, Command(("symphony-doctor", "run", "--wait", "5m"))),
+                (LIST_SERVERS, Wait("", 5)),
                 Risk.DISRUPTIVE,
             ),
         ),
@@ -281,9 +283,9 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
                 f"Check on {listing(odd) or 'this machine'} why the clock is not synchronised",
                 on_each(
                     odd or (THIS_MACHINE,),
-                    Command(("timedatectl",)),
-                    Command(("chronyc", "tracking"), comment="chrony"),
-                    Command(("timedatectl", "timesync-status"), comment="or systemd-timesyncd"),
+                    Inspect(("timedatectl",)),
+                    Inspect(("chronyc", "tracking"), heading="chrony"),
+                    Inspect(("timedatectl", "timesync-status"), heading="or systemd-timesyncd"),
                 ),
             ),
         ),
@@ -341,10 +343,8 @@ def _slow(node: str, seen: Seen[Server], now: float, most_per_day: float) -> Fin
             Remedy(
                 "Identify the slow clients in the server's log and in the list of closed connections",
                 (
-                    Command(
-                        ("sudo", "journalctl", "-u", "symphony", "--no-pager"), node, pipe=("grep", "Slow Consumer")
-                    ),
-                    Command(("nats", "server", "report", "connections", "--state", "closed", *option("--host", node))),
+                    ReadLog(grep=("Slow Consumer",), node=node),
+                    report("connections", "--state", "closed", *option("--host", node)),
                 ),
             ),
         ),

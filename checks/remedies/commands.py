@@ -1,4 +1,4 @@
-"""Commands for people to paste: the nats CLI, systemd and Docker Compose."""
+"""Steps and short remedies that many checks use."""
 
 from __future__ import annotations
 
@@ -7,16 +7,26 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
-    EDITOR,
-    WAIT_HEALTHY,
+    AnyStep,
+    Aside,
     Cluster,
-    Command,
+    Doctor,
+    Edit,
+    Goal,
+    Inspect,
     MetaPeer,
-    Operation,
+    Nats,
+    Pause,
     Pod,
+    ReadLog,
     Remedy,
+    Restart,
     Risk,
+    Run,
     SettingChange,
+    Start,
+    Stop,
+    Wait,
     on_each,
     peer_id,
     quorum_of,
@@ -24,39 +34,41 @@ from symphony_doctor.api import (
 
 from ..common.wording import listing
 
-RESTART = Command(("sudo", "systemctl", "restart", "symphony"), operation=Operation.RESTART)
-LIST_SERVERS = Command(("nats", "server", "list"))
-REPORT_JETSTREAM = Command(("nats", "server", "report", "jetstream"))
-STOP = Command(("sudo", "systemctl", "stop", "symphony"), operation=Operation.STOP)
-START = Command(("sudo", "systemctl", "start", "symphony"), operation=Operation.START)
-PREPARED_START = replace(START, is_prepared=True)
+RESTART = Restart()
+STOP = Stop()
+START = Start()
+PREPARED_START = Start(is_prepared=True)
 """The start at the end of a procedure whose earlier steps keep the data."""
 
-WAIT = WAIT_HEALTHY
-WAIT_UP = Command(
-    ("symphony-doctor", "run", "--select", "QU001,QU002,QU004", "--wait", "2m"), comment="Wait until all nodes are up"
-)
-"""For restarts that only together make the cluster healthy, such as those that load the streams of an account."""
+WAIT = Wait(heading="Wait until all nodes are healthy")
+WAIT_UP = Wait(Goal.UP.value, heading="Wait until all nodes are up")
 
-SYSTEMD = "systemd"
-COMPOSE = "or Docker Compose"
+LIST_SERVERS = Nats(("server", "list"), changes=False, is_system=True)
+REPORT_JETSTREAM = Nats(("server", "report", "jetstream"), changes=False, is_system=True)
 
 _HOST = re.compile(r"\w[\w.-]*")
 DURATION = re.compile(r"\d+[smh]")
 """A text that the server takes for a number, unless it is in quotation marks."""
 
 
-def nats(*words: str, name: str, options: tuple[str, ...] = ()) -> Command:
-    """Return a command of the nats CLI with the name of a stream, a bucket or a server as its last word.
+def nats(*words: str, name: str, options: tuple[str | Aside, ...] = ()) -> Nats:
+    """Return a command of the nats CLI that changes a stream, a bucket or a consumer."""
+    return Nats(words, name, options)
 
-    The CLI takes a name that begins with ``-`` for an option, and replaces ``@FILE`` by the content of a file, unless
-    ``--`` stands before it. It accepts ``--`` itself as a name in no form.
-    """
-    if name == "--":
-        return Command(("nats", *words, name), withheld="the nats command line does not accept this name")
-    if name.startswith(("-", "@")):
-        return Command(("nats", *words, *options, "--", name))
-    return Command(("nats", *words, name, *options))
+
+def show(*words: str, name: str | None = None) -> Nats:
+    """Return a command of the nats CLI that shows something of an account."""
+    return Nats(words, name, changes=False)
+
+
+def report(*words: str) -> Nats:
+    """Return a command of ``nats server report``."""
+    return Nats(("server", "report", *words), changes=False, is_system=True)
+
+
+def peer_removal(label: str, peer: str) -> Nats:
+    """Return the command that removes a node or a peer from the meta group; ``label`` is what the leader accepts."""
+    return Nats(("server", "cluster", "peer-remove"), label, ("-f",), is_system=True, removes=peer)
 
 
 def option(name: str, value: str) -> tuple[str, ...]:
@@ -64,20 +76,20 @@ def option(name: str, value: str) -> tuple[str, ...]:
     return (f"{name}={value}",) if value.startswith(("-", "@")) else (name, value)
 
 
-def reach(host: str, port: str) -> Command:
+def reach(host: str, port: str) -> AnyStep:
     """Return the command that tries a port; a host may begin with ``-`` in a configuration that is wrong."""
-    return Command(("nc", "-vz", *(("--",) if host.startswith("-") else ()), host, port))
+    return Inspect(("nc", "-vz", *(("--",) if host.startswith("-") else ()), host, port), is_inside=True)
 
 
-def reach_address(address: str) -> Command:
+def reach_address(address: str) -> AnyStep:
     """Return the command that tries an address, ``HOST:PORT`` or ``[HOST]:PORT``."""
     host, _, port = address.rpartition(":")
     return reach(host.strip("[]"), port)
 
 
-def open_file(path: str, *more: str, change: SettingChange | None = None) -> Command:
+def open_file(path: str, *more: str, change: SettingChange | None = None) -> AnyStep:
     """Return the instruction to edit files; ``change`` is what to change where the title does not describe it."""
-    return Command((EDITOR, path, *more), change=change)
+    return Edit((path, *more), change)
 
 
 def is_host(name: str) -> bool:
@@ -85,33 +97,30 @@ def is_host(name: str) -> bool:
     return _HOST.fullmatch(name) is not None
 
 
-def copy_files(source: str, target: str, *, host: str | None = None) -> Command:
-    """Return the command that copies both configuration files from one host to ``target``, a directory on a host.
-
-    OpenSSH before 9.6 hands the name of a host to a shell where the user's configuration has a ProxyCommand.
-    """
-    files = ("symphony.config", "nats.config")
-    wrong = next((each for each in (source, host or source) if not _HOST.fullmatch(each)), None)
-    if wrong is not None:
-        by_hand = "copy the two files by hand, because this is not a valid host name"
-        return Command(("scp", wrong), withheld=by_hand, configuration_of=source)
-    return Command(("scp", *(f"{source}:{file}" for file in files), target), configuration_of=source)
-
-
-def read_log(nodes: Iterable[str], lines: int) -> tuple[Command, ...]:
+def read_log(nodes: Iterable[str], lines: int) -> tuple[AnyStep, ...]:
     """Return the commands that show the end of Symphony's log on some nodes."""
-    return on_each(
-        nodes,
-        Command(("sudo", "journalctl", "-u", "symphony", "-n", str(lines), "--no-pager"), comment=SYSTEMD),
-        Command(("docker", "compose", "logs", "--tail", str(lines), "symphony"), comment=COMPOSE),
-    )
+    return on_each(nodes, ReadLog(lines))
 
 
-def one_by_one(nodes: Iterable[str], *commands: Command, wait: Command = WAIT) -> tuple[Command, ...]:
+def one_by_one(nodes: Iterable[str], *commands: AnyStep, wait: AnyStep = WAIT) -> tuple[AnyStep, ...]:
     """Return the commands for each of some nodes; between two nodes the cluster becomes healthy again."""
     every = tuple(nodes)
     return tuple(
         command for node in every for command in (*on_each((node,), *commands), *((wait,) if node != every[-1] else ()))
+    )
+
+
+def together(*remedies: Remedy) -> tuple[Remedy, ...]:
+    """Return remedies for different nodes as one, because all of them are needed; nothing if there is none."""
+    if not remedies:
+        return ()
+    return (
+        replace(
+            remedies[0],
+            title=". ".join(each.title for each in remedies),
+            commands=tuple(step for each in remedies for step in each.commands),
+            risk=max((each.risk for each in remedies), key=list(Risk).index),
+        ),
     )
 
 
@@ -126,21 +135,16 @@ def restart(nodes: Iterable[str], why: str) -> Remedy:
     )
 
 
-def restart_commands(nodes: Iterable[str], *, wait: Command = WAIT) -> tuple[Command, ...]:
+def restart_commands(nodes: Iterable[str], *, wait: AnyStep = WAIT) -> tuple[AnyStep, ...]:
     """Return the commands that restart Symphony on some nodes, one after the other."""
-    return one_by_one(
-        nodes,
-        replace(RESTART, comment=SYSTEMD),
-        Command(("docker", "compose", "restart", "symphony"), comment=COMPOSE, operation=Operation.RESTART),
-        wait=wait,
-    )
+    return one_by_one(nodes, RESTART, wait=wait)
 
 
-def describe_container(pod: Pod) -> Command:
+def describe_container(pod: Pod) -> AnyStep:
     """Show the state and the settings of a container."""
     if not pod.namespace:
-        return Command(("docker", "container", "inspect", *container_name(pod.name)))
-    return Command(("kubectl", "-n", pod.namespace, "describe", "pod", *container_name(pod.name)))
+        return Inspect(("docker", "container", "inspect", *container_name(pod.name)))
+    return Inspect(("kubectl", "-n", pod.namespace, "describe", "pod", *container_name(pod.name)))
 
 
 def container_name(name: str) -> tuple[str, ...]:
@@ -205,17 +209,17 @@ def copy_key(nodes: Iterable[str], change: str, *, key: str, model: str | None) 
     return configure("nats.config", nodes, change, key=key, operation="copy", value=model)
 
 
-READ_ALL = Command(("symphony-doctor", "run", "--ssh"))
+READ_ALL = Doctor("run", ("--ssh",))
 """Where the right repair depends on nodes whose files were not read."""
 
-CHECK_CONFIGURATION = Command(("symphony-doctor", "run", "--offline", "--select", "CF001"))
+CHECK_CONFIGURATION = Run(("symphony-doctor", "run", "--offline", "--select", "CF001"))
 """Parses the configuration files as the server does. Symphony has no such command."""
 
 
-def push_commands(file: str) -> tuple[Command, ...]:
+def push_commands(file: str) -> tuple[AnyStep, ...]:
     """Return the commands that push the JWT in a file to every resolver: with a line end first, then without."""
-    push = ("nats", "req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin")
-    return (Command(("awk", "1"), input=file, pipe=push), Command(("tr", "-d", "[:space:]"), input=file, pipe=push))
+    push = Nats(("req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin"), is_system=True, input=file)
+    return replace(push, feed=("awk", "1")), replace(push, feed=("tr", "-d", "[:space:]"))
 
 
 def push_account(file: str, key: str, node: str | None) -> Remedy:
@@ -240,13 +244,7 @@ def remove_peer(name: str, peer_id: str, label: str) -> Remedy:
     """
     return Remedy(
         f"Remove peer {label} from the meta group, but only if it will never return. Use system-account credentials",
-        (
-            replace(
-                nats("server", "cluster", "peer-remove", name=label, options=("-f",)),
-                operation=Operation.REMOVE,
-                target=peer_id,
-            ),
-        ),
+        (peer_removal(label, peer_id),),
         Risk.DESTRUCTIVE,
         "meta.remove-peer",
         (("peer", name), ("peer_id", peer_id)),
@@ -264,17 +262,11 @@ def rescue(quorum: int, lost: Iterable[MetaPeer]) -> Remedy:
         "before you restart any node",
         (
             # until then it refuses the rescue: it takes the former leader for the present one
-            Command(("sleep", "30"), comment="Wait until the server notices that the leader is lost"),
-            Command(("nats", "req", "--replies", "0", "$JS.API.META.RESCUE", f'{{"quorum_needed":{quorum}}}')),
+            Pause(30, heading="Wait until the server notices that the leader is lost"),
+            Nats(("req", "--replies", "0", "$JS.API.META.RESCUE", f'{{"quorum_needed":{quorum}}}'), is_system=True),
             *(
                 # a server without contact to the peer since its start lists only its id
-                replace(
-                    nats("server", "cluster", "peer-remove", name=peer.peer_id, options=("-f",)),
-                    comment=f"Remove {peer.name}",
-                    operation=Operation.REMOVE,
-                    target=peer.name,
-                    is_prepared=True,
-                )
+                replace(peer_removal(peer.peer_id, peer.name), heading=f"Remove {peer.name}", is_prepared=True)
                 for peer in peers
             ),
         ),

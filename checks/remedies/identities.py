@@ -7,12 +7,19 @@ from collections.abc import Collection, Iterable, Iterator
 from msgspec.structs import replace
 from symphony_doctor.api import (
     SYSTEM_BUCKETS,
+    AnyStep,
+    Aside,
+    ByHand,
     Cluster,
-    Command,
     Copies,
+    CopyConfiguration,
+    Doctor,
+    Inspect,
     Missing,
+    MoveAside,
     Node,
-    Operation,
+    NodePath,
+    Pause,
     Prediction,
     Remedy,
     Risk,
@@ -27,19 +34,18 @@ from symphony_doctor.api import (
 )
 
 from ..common.wording import listing, plural, verb
-from .commands import PREPARED_START, STOP, WAIT, copy_files, open_file
+from .commands import PREPARED_START, STOP, WAIT, open_file
 from .procedures import (
     accounts_of,
-    aside,
+    back_up_account,
     copy_accounts,
     copy_store,
     discard,
     move_store_aside,
-    own_server,
+    require_backups,
     restore_stream,
     step,
     storage_of,
-    store_aside,
 )
 
 _MOST_STREAMS = 50
@@ -108,22 +114,23 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tup
     start = step(
         f"Start only {primary}. No other node has its identity, so it deletes nothing",
         PREPARED_START,
-        Command(("sleep", "10")),
+        Pause(10),
         node=primary,
     )
     # credentials that the doctor was given can be those of another identity
     is_rejected = _node(cluster, primary).is_up and isinstance(_node(cluster, primary).server, Missing)
     account = _system_account(cluster, primary) if is_rejected else None
     heading = "The data of the first node stays. Give system credentials of that node with --creds"
+    commands = [
+        *stop,
+        *(() if _node(cluster, primary).is_up else start),
+        *(ByHand(heading=heading, discards=discard(node, held_streams(node))) for node in nodes),
+        Doctor("join", places, account, heading=heading),
+    ]
     return Remedy(
         f"Keep the data of {primary}, and join the other nodes to it. "
         f"The data of {listing(node.name for node in nodes)} is moved aside and stays on the disk",
-        (
-            *stop,
-            *(() if _node(cluster, primary).is_up else start),
-            *(Command((), comment=heading, discards=discard(node, held_streams(node))) for node in nodes),
-            Command(("symphony-doctor", "join", *places), comment=heading, account=account),
-        ),
+        tuple(commands),
         Risk.DISRUPTIVE,
         "cluster.join",
         (("primary", primary),),
@@ -190,8 +197,10 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     # empty stores would outvote the only copy of the data
     at_once = len(foreign) >= cluster.majority and bool(_streams_of(cluster, kept))
     commands = [*_back_up(cluster, targets, lost)]
-    for name in targets:
-        commands += _replace(cluster, source, _node(cluster, name), lost, starts=not at_once)
+    left = set(lost)
+    for node in (_node(cluster, name) for name in targets):
+        commands += _replace(cluster, source, node, lost, left & held_streams(node), starts=not at_once)
+        left -= held_streams(node)
     if at_once:
         commands += _start_with_copies(cluster, source, foreign)
     commands += _restore(cluster, source, targets, lost)
@@ -211,7 +220,9 @@ def _read_stores(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     return Remedy(
         f"Run symphony-doctor again once it can read the {verb(len(names), 'store', 'stores')} of {listing(names)}. "
         "The identity to keep depends on the data there",
-        tuple(Command(("sudo", "ls", "-l", path_argument(storage_of(_node(cluster, name)))), name) for name in names),
+        tuple(
+            Inspect(("ls", "-l", NodePath(storage_of(_node(cluster, name)))), as_root=True, node=name) for name in names
+        ),
     )
 
 
@@ -227,33 +238,39 @@ def _accounts(node: Node) -> tuple[str, ...]:
 
 
 def _replace(
-    cluster: Cluster, source: str, node: Node, saved: Iterable[StreamKey], *, starts: bool
-) -> Iterator[Command]:
-    moved: dict[str, str] = {}
-    store: Iterable[Command] = ()
+    cluster: Cluster,
+    source: str,
+    node: Node,
+    saved: Iterable[StreamKey],
+    backed_up: Iterable[StreamKey],
+    *,
+    starts: bool,
+) -> Iterator[AnyStep]:
+    moved: dict[str, Aside] = {}
+    store: Iterable[AnyStep] = ()
     storage = storage_of(node)
     if not keeps_store(cluster, source, node):
         if not (isinstance(node.store, Missing) and node.store.is_absence):
             unsaved = discard(node, data_of(cluster, (node.name,)).difference(saved))
-            store = move_store_aside(node, store_aside(cluster, node), unsaved)
+            store = (move_store_aside(node, unsaved),)
     elif (own := _system_account(cluster, node.name)) != _system_account(cluster, source) and own in _accounts(node):
         # the meta group that the node began with its own system account, if it has started since
-        moved[f"{storage}/jetstream/{own}"] = f"{storage}.{own}"
+        moved[f"{storage}/jetstream/{own}"] = Aside(f"{storage}.{own}")
     if not (isinstance(node.account_files, Missing) and node.account_files.is_absence):
         accounts = accounts_of(node)
-        moved[accounts] = aside(cluster, accounts)
+        moved[accounts] = Aside(accounts)
     yield from step(
         f"Stop {node.name} and move its data aside",
+        *require_backups(backed_up),
         STOP,
         *store,
-        *(Command(("sudo", "mv", "-T", path_argument(old), path_argument(new))) for old, new in moved.items()),
+        *(MoveAside(old, new) for old, new in moved.items()),
         node=node.name,
     )
     yield from copy_accounts(f"Copy the account JWTs of {source} to {node.name}", _node(cluster, source), node)
     yield from step(
         f"Copy the configuration of {source}. Set the uiport, server_name, ports and cluster block of {node.name}",
-        copy_files(source, "."),
-        open_file("symphony.config", "nats.config"),
+        CopyConfiguration(source),
         *((_START,) if starts else ()),
         node=node.name,
     )
@@ -261,10 +278,10 @@ def _replace(
         yield from step(f"Wait until {node.name} is healthy", WAIT)
 
 
-_START = replace(PREPARED_START, operation=Operation.REPLACE)
+_START = replace(PREPARED_START, is_replaced=True)
 
 
-def _start_with_copies(cluster: Cluster, source: str, targets: list[str]) -> Iterator[Command]:
+def _start_with_copies(cluster: Cluster, source: str, targets: list[str]) -> Iterator[AnyStep]:
     """Yield the commands that give the store of one node to others, and start all nodes with it."""
     yield from step(f"Stop {source} and copy its storage", STOP, node=source)
     for name in targets:
@@ -282,7 +299,7 @@ def _node(cluster: Cluster, name: str) -> Node:
     return next(node for node in cluster.nodes if node.name == name)
 
 
-def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[StreamKey]) -> Iterator[Command]:
+def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[StreamKey]) -> Iterator[AnyStep]:
     """Yield the commands that save streams of nodes whose identity is given up, while they still have it."""
     left = set(streams)
     for name in targets:
@@ -300,19 +317,19 @@ def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[Strea
                 STOP,
                 open_file("nats.config"),
                 PREPARED_START,
-                Command(("sleep", "10")),
+                Pause(10),
                 node=name,
             )
         for account in dict.fromkeys(each.account for each in own):
             yield from step(
                 f"Back up, with credentials of account {owner(cluster, account)}",
-                Command(("nats", "backup", "account", f"backup-{account[:8]}", "-f", *own_server(cluster, name))),
+                back_up_account(account, node.client_url),
                 node=name,
                 account=account,
             )
 
 
-def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Iterable[StreamKey]) -> Iterator[Command]:
+def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Iterable[StreamKey]) -> Iterator[AnyStep]:
     """Yield the commands that restore streams, each on the host that has its backup.
 
     Accounts of two identities are matched by their names. A stream whose name is then in use stays in its backup.

@@ -6,32 +6,43 @@ Each of them was followed on real servers, with every message, sequence and ackn
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
+    Aside,
+    ByHand,
     Cluster,
-    Command,
     Copies,
+    CopyConfiguration,
+    CopyFiles,
     Discard,
     Evidence,
+    Goal,
+    Inspect,
     Iterable,
     Iterator,
+    MakeDirectory,
     Mapping,
     Missing,
+    Move,
+    MoveAside,
+    Nats,
     Node,
-    Operation,
+    NodePath,
+    Pause,
     Remedy,
     Risk,
+    Run,
     Seen,
     SettingChange,
     Stream,
     StreamKey,
+    Wait,
     configured_system_account,
     former_system_account,
     held_streams,
     on_each,
-    path_argument,
     pod_of,
     replicas_wanted,
 )
@@ -43,11 +54,9 @@ from .commands import (
     START,
     STOP,
     WAIT,
-    copy_files,
-    is_host,
     nats,
     open_file,
-    option,
+    peer_removal,
     with_action,
 )
 from .scaling import config_of, scale
@@ -65,18 +74,16 @@ def _owner(cluster: Cluster, key: str) -> str:
 _KEY = re.compile(r"A[A-Z2-7]{55}")
 """The public key of an account."""
 
-_PLAIN = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/._-")
-"""Characters that a shell on another host leaves as they are."""
-
-ALL_CURRENT = Command(("symphony-doctor", "run", "--select", "JS003,CO002,QU001,QU002,QU004,SV004", "--wait", "5m"))
+ALL_CURRENT = Wait(Goal.CURRENT.value, 5)
 
 
-def step(text: str, *commands: Command, node: str | None = None, account: str | None = None) -> tuple[Command, ...]:
-    """Return commands under a heading; ``account`` is the public key of the account whose credentials they need."""
-    return tuple(
-        replace(command, comment=text, node=node if node is not None else command.node, account=account)
-        for command in (commands or (Command(()),))
-    )
+def step(text: str, *steps: AnyStep, node: str | None = None, account: str | None = None) -> tuple[AnyStep, ...]:
+    """Return steps under a heading; without any, the heading is a task for a person.
+
+    ``account`` is the public key of the account whose credentials they need.
+    """
+    placed = (replace(each, heading=text, node=node or each.node) for each in steps or (ByHand(),))
+    return tuple(replace(each, account=account) if isinstance(each, Nats) else each for each in placed)
 
 
 def discard(node: Node, streams: Iterable[StreamKey], source: Node | None = None) -> Discard:
@@ -96,12 +103,12 @@ def storage_of(node: Node) -> str:
         return parent(node.store.value.path)
     # other missing evidence names the node's directory or a file
     is_known = node.store.is_absence and node.store.where.endswith("/jetstream")
-    return parent(node.store.where) if is_known else f"{_directory(node)}storage"
+    return parent(node.store.where) if is_known else "storage"
 
 
 def accounts_of(node: Node) -> str:
     """Return the directory of the account JWTs of a node; where that is unknown, the usual name."""
-    return node.account_files.where if isinstance(node.account_files, Seen) else f"{_directory(node)}accounts"
+    return node.account_files.where if isinstance(node.account_files, Seen) else "accounts"
 
 
 def has_every_replicated(cluster: Cluster, name: str) -> bool:
@@ -128,7 +135,7 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
             commands += _give_identity(name, names[0], number=2)
     for name in names[:-1]:
         commands += step(f"3. Start {name}. Go on when its streams have a leader", PREPARED_START, node=name)
-        commands += step("3. Wait for elections; large stores need longer", Command(("sleep", "30")))
+        commands += step("3. Wait for elections; large stores need longer", Pause(30))
     commands += step(f"4. Start {names[-1]} last", PREPARED_START, node=names[-1])
     commands += step("5. Wait until the cluster is healthy", WAIT)
     return Remedy(
@@ -138,12 +145,11 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     )
 
 
-def _give_identity(name: str, source: str, *, number: int) -> tuple[Command, ...]:
+def _give_identity(name: str, source: str, *, number: int) -> tuple[AnyStep, ...]:
     """Return the commands that give a new machine the two configuration files of another node."""
     return step(
         f"{number}. Give {name} the identity of {source}. Set its own server_name, ports and cluster block",
-        copy_files(source, "."),
-        open_file("symphony.config", "nats.config"),
+        CopyConfiguration(source),
         node=name,
     )
 
@@ -158,12 +164,12 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, first
         if holder is not None:
             commands += step(
                 f"2. Copy the storage to {node.name}",
-                *copy_store(holder, node, kept=store_aside(cluster, node) if isinstance(node.store, Seen) else ""),
+                *copy_store(holder, node, has_store=isinstance(node.store, Seen)),
             )
             # a stream is on as many nodes as it has replicas: the source need not be one of them
             commands += _keep_streams(cluster, node, source)
             if not held_streams(node) and _account_keys(node) < _account_keys(holder):
-                kept = aside(cluster, accounts_of(node)) if isinstance(node.account_files, Seen) else ""
+                kept = Aside(accounts_of(node)) if isinstance(node.account_files, Seen) else None
                 commands += copy_accounts(f"2. Copy the account JWTs to {node.name}", holder, node, kept=kept)
         if isinstance(node.nats_config, Missing) and node.nats_config.is_absence:
             commands += _give_identity(node.name, source, number=2)
@@ -184,7 +190,7 @@ def _account_keys(node: Node) -> set[str]:
     return {each.account for each in node.account_files.value} if isinstance(node.account_files, Seen) else set()
 
 
-def copy_accounts(heading: str, source: Node, target: Node, *, kept: str = "") -> tuple[Command, ...]:
+def copy_accounts(heading: str, source: Node, target: Node, *, kept: Aside | None = None) -> tuple[AnyStep, ...]:
     """Return the commands that give a stopped node the account JWTs of another; its own are moved to ``kept``.
 
     A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a lookup
@@ -193,11 +199,6 @@ def copy_accounts(heading: str, source: Node, target: Node, *, kept: str = "") -
     if not _account_keys(source):
         return ()
     return step(heading, *copy_directory(source, target, accounts_of(source), accounts_of(target), kept=kept))
-
-
-def aside(cluster: Cluster, path: str) -> str:
-    """Return where a directory is moved to: a place of its own, as an older copy there would be taken for this one."""
-    return f"{path}.before-{datetime.fromtimestamp(cluster.observed_at, UTC):%Y%m%d-%H%M%S}"
 
 
 def _is_volume(node: Node) -> bool:
@@ -211,32 +212,30 @@ def _beside_store(node: Node, store: str) -> str:
     return parent(store) if _is_volume(node) else parent(parent(store))
 
 
-def store_aside(cluster: Cluster, node: Node) -> str:
+def store_aside(node: Node) -> Aside:
     """Return the directory that keeps the former content of a store_dir."""
-    return aside(cluster, f"{storage_of(node)}/storage" if _is_volume(node) else storage_of(node))
+    return Aside(f"{storage_of(node)}/storage" if _is_volume(node) else storage_of(node))
 
 
-def move_store_aside(node: Node, kept: str, discards: Discard | None) -> Iterator[Command]:
-    """Yield the commands that move the store of a node to ``kept``. A mount point cannot be renamed.
+def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
+    """Return the step that moves the store of a node to ``store_aside``. A mount point cannot be renamed.
 
     ``discards`` are its streams that the procedure does not bring back.
     """
-    storage, below = storage_of(node), ""
-    if _is_volume(node):
-        below = "/jetstream"
-        yield Command(("sudo", "mkdir", path_argument(kept)), node.name)
-    move = ("sudo", "mv", "-T", path_argument(storage + below), path_argument(kept + below))
-    yield Command(move, node.name, discards=discards)
+    below = "/jetstream" if _is_volume(node) else ""
+    return MoveAside(
+        storage_of(node) + below, replace(store_aside(node), below=below), node=node.name, discards=discards
+    )
 
 
-def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[Command]:
+def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep]:
     """Yield the commands that put the streams back which the source lacks, after the store was replaced."""
     storage, holder = storage_of(node), cluster.node(source)
     streams = tuple(sorted(held_streams(node) - held_streams(holder))) if holder is not None else ()
     for key in streams[:_MOST_STREAMS]:
         yield from step(
             f"3. Restore the streams of {node.name} that {source} does not have",
-            Command(_pack(store_aside(cluster, node), key), pipe=("sudo", "tar", "-C", path_argument(storage), "-xp")),
+            CopyFiles(store_aside(node), node.name, storage, _directories(key)),
             node=node.name,
         )
     if len(streams) > _MOST_STREAMS:
@@ -245,41 +244,17 @@ def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[Command
         )
 
 
-def _pack(storage: str, *keys: StreamKey) -> tuple[str, ...]:
-    """Return the command that writes streams' directories as an archive, with the owners of those above them."""
-    accounts = dict.fromkeys(key.account for key in keys)
-    parents = (path for each in accounts for path in (f"jetstream/{each}", f"jetstream/{each}/streams"))
-    return (
-        *("sudo", "tar", "-C", path_argument(storage), "-c", "--no-recursion", *parents),
-        *("--recursion", *(f"jetstream/{key.account}/streams/{key.name}" for key in keys)),
-    )
+def _directories(*keys: StreamKey) -> tuple[str, ...]:
+    """Return the directories of streams below a store_dir."""
+    return tuple(f"jetstream/{key.account}/streams/{key.name}" for key in keys)
 
 
-def _put_back(cluster: Cluster, holder: Node, saved: str, keys: Iterable[StreamKey]) -> Iterator[Command]:
-    """Copy streams from a saved store to all nodes: whichever has the replica then has the messages."""
-    packed = _pack(saved, *keys)
-    for node in cluster.nodes:
-        there = storage_of(node)
-        unpack = ("sudo", "tar", "-C", path_argument(there), "-xp")
-        if node is holder or on_one_machine(holder, node):
-            yield Command(packed, pipe=unpack)
-        elif is_host(node.name) and _PLAIN.issuperset(there):
-            yield Command(packed, pipe=("ssh", node.name, *unpack))
-        else:
-            yield Command(
-                ("ssh", node.name), withheld="copy the streams by hand, because a name has special characters"
-            )
-
-
-def copy_store(source: Node, target: Node, *, kept: str = "") -> Iterator[Command]:
-    """Yield the commands that replace one store by a copy of another; the former one is moved to ``kept``."""
-    replaced = _replaced_by(source, target)
-    if _is_volume(target):
-        yield from move_store_aside(target, kept, replaced) if kept else ()
-        yield from copy_directory(source, target, f"{storage_of(source)}/jetstream", f"{storage_of(target)}/jetstream")
-    else:
-        first, *rest = copy_directory(source, target, storage_of(source), storage_of(target), kept=kept)
-        yield from (replace(first, discards=replaced) if kept else first, *rest)
+def copy_store(source: Node, target: Node, *, has_store: bool = False) -> Iterator[AnyStep]:
+    """Yield the steps that replace one store by a copy of another. With ``has_store``, move the former one aside."""
+    if has_store:
+        yield move_store_aside(target, _replaced_by(source, target))
+    below = "/jetstream" if _is_volume(target) else ""
+    yield CopyFiles(storage_of(source) + below, target.name, storage_of(target) + below, node=source.name)
 
 
 def _replaced_by(source: Node, target: Node) -> Discard:
@@ -293,33 +268,11 @@ def can_replace_others(cluster: Cluster, name: str) -> bool:
     return has_every_replicated(cluster, name) and Copies(cluster).cost(others).is_free
 
 
-def copy_directory(source: Node, target: Node, here: str, there: str, *, kept: str = "") -> Iterator[Command]:
-    """Yield the commands that copy a directory of one node to another; a former one is moved to ``kept``."""
-    if not is_host(target.name) and not on_one_machine(source, target):
-        yield Command(
-            ("ssh", target.name),
-            source.name,
-            withheld="copy the directory by hand, because this is not a valid host name",
-        )
-        return
-    if on_one_machine(source, target):
-        if kept:
-            yield Command(("sudo", "mv", "-T", path_argument(there), path_argument(kept)), target.name)
-        yield Command(("sudo", "cp", "-a", path_argument(here), path_argument(there)), source.name)
-        return
-    if not _PLAIN.issuperset(there):
-        yield Command(
-            ("ssh", there), source.name, withheld="copy the directory by hand, because this path has special characters"
-        )
-        return
-    if kept:
-        yield Command(("sudo", "mv", "-T", path_argument(there), path_argument(kept)), target.name)
-    yield Command(("ssh", target.name, "sudo", "mkdir", "-p", there), source.name)
-    yield Command(
-        ("sudo", "tar", "-C", path_argument(here), "-c", "."),
-        source.name,
-        pipe=("ssh", target.name, "sudo", "tar", "-C", there, "-xp"),
-    )
+def copy_directory(source: Node, target: Node, here: str, there: str, *, kept: Aside | None) -> Iterator[AnyStep]:
+    """Yield the steps that copy a directory of one node to another; a former one is moved to ``kept``."""
+    if kept is not None:
+        yield MoveAside(there, kept, node=target.name)
+    yield CopyFiles(here, target.name, there, node=source.name)
 
 
 def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
@@ -332,11 +285,10 @@ def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
             f"{storage_of(each)}/jetstream/{each.system_account.get()}/_js_/_meta_" for each in (source, node)
         )
         # not beside it: a server takes each directory there for a group
-        aside = f"{storage_of(node)}/damaged-meta-group"
+        kept = Aside(f"{storage_of(node)}/damaged-meta-group")
         commands += step(
             f"2. Copy the state of the meta group to {node.name}",
-            Command(("sudo", "mv", path_argument(there), path_argument(aside)), node.name),
-            *copy_directory(source, node, here, there),
+            *copy_directory(source, node, here, there, kept=kept),
         )
     commands += step("3. Start these nodes", *(replace(PREPARED_START, node=each) for each in (source.name, *names)))
     commands += step("4. Wait until the cluster is healthy", WAIT)
@@ -347,34 +299,27 @@ def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
     )
 
 
-def on_one_machine(one: Node, other: Node) -> bool:
-    """Return whether two nodes are on this machine: two servers of one host cannot share a port."""
-    if any("://" in (node.directory or "://") for node in (one, other)):
-        return False
-    if isinstance(one.nats_config, Missing) or isinstance(other.nats_config, Missing):
-        return False
-    mine, theirs = one.nats_config.value.client, other.nats_config.value.client
-    return mine is not None and theirs is not None and mine.port != theirs.port
-
-
 def back_up_and_restore(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]], *, is_new: bool) -> Remedy:
     """Save the streams that the meta group does not know, by node, and restore them when the nodes are members.
 
     All nodes are backed up before any of them starts as a member. With ``is_new``, no other stream exists, and all
     nodes start with empty stores. Otherwise the stores stay, and the servers delete their copies before the restore.
     """
-    commands: list[Command] = []
+    commands: list[AnyStep] = []
     for name, streams in held.items():
         commands += _back_up_alone(cluster, name, streams, is_new=is_new)
     if is_new:
-        commands += _with_empty_stores(cluster, tuple(held))
+        commands += _with_empty_stores(cluster, held)
     else:
-        for node in cluster.nodes:
-            commands += step("5. Start all nodes", PREPARED_START, node=node.name)
+        # the servers delete the streams once they are members
+        for node in sorted(cluster.nodes, key=lambda node: node.name not in held):
+            commands += step(
+                "5. Start all nodes", *require_backups(held.get(node.name, ())), PREPARED_START, node=node.name
+            )
     commands += step(
         "6. Wait until the cluster is healthy" + ("" if is_new else " and the old copies are deleted"),
         WAIT,
-        Command(("sleep", "10" if is_new else "40")),
+        Pause(10 if is_new else 40),
     )
     sources = _longest_copies(cluster, held)
     for name, streams in held.items():
@@ -383,7 +328,7 @@ def back_up_and_restore(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ..
             if again := [key for key in streams if sources[key] == source != name]:
                 commands += step(
                     f"The backup on {name} has another copy of {listing(key.name for key in again)}. Compare both",
-                    Command((), discards=discard(_node(cluster, name), again, _node(cluster, source))),
+                    ByHand(discards=discard(_node(cluster, name), again, _node(cluster, source))),
                 )
     count = len(sources)
     return Remedy(
@@ -407,23 +352,22 @@ def _longest_copies(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]])
     return {key: name for key, (_, name) in best.items()}
 
 
-def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, is_new: bool) -> Iterator[Command]:
+def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, is_new: bool) -> Iterator[AnyStep]:
     """Yield the commands that save the streams of one node while it runs alone, and stop it."""
-    config = f"{_directory(_node(cluster, name))}nats.config"
+    config = "nats.config"
     yield from step("1. Stop the server and remove the cluster block", STOP, open_file(config), node=name)
-    yield from step("2. Start it alone", PREPARED_START, Command(("sleep", "10")), node=name)
+    yield from step("2. Start it alone", PREPARED_START, Pause(10), node=name)
     by_account: dict[str, list[str]] = {}
     for each in streams:
         by_account.setdefault(each.account, []).append(each.name)
     for account, own in by_account.items():
-        folder = f"backup-{account[:8]}"
-        server = own_server(cluster, name)
+        server = _node(cluster, name).client_url
         yield from step(
             f"3. Back up, with credentials of account {_owner(cluster, account)}",
             *(
-                (Command(("nats", "backup", "account", folder, "-f", *server)),)
+                (back_up_account(account, server),)
                 if is_new
-                else (nats("backup", "stream", name=each, options=(f"{folder}/{each}", *server)) for each in own)
+                else (back_up_stream(StreamKey(account, each), server) for each in own)
             ),
             node=name,
             account=account,
@@ -431,12 +375,32 @@ def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], 
     yield from step("4. Stop it and restore the cluster block", STOP, open_file(config), node=name)
 
 
-def restore_stream(cluster: Cluster, key: StreamKey) -> Command:
-    """Return the command that restores a stream from the backup of its account, with the replicas it should have."""
-    return Command(("nats", "backup", "restore", "stream", f"backup-{key.account[:8]}/{key.name}", *replicas(cluster)))
+def _backup_of(key: StreamKey) -> str:
+    return f"backup-{key.account[:8]}/{key.name}"
 
 
-def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[Command]:
+def back_up_account(account: str, server: str | None) -> Nats:
+    """Return the command that saves all streams of an account. ``server`` is the only one that has them."""
+    return Nats(("backup", "account", f"backup-{account[:8]}", "-f"), server=server)
+
+
+def back_up_stream(key: StreamKey, server: str | None = None) -> Nats:
+    """Return the command that saves a stream. ``server`` is the only one that has it."""
+    return Nats(("backup", "stream"), key.name, (_backup_of(key),), server=server)
+
+
+def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
+    """Yield a command that fails unless a backup of each stream is there. It stands before their data is given up."""
+    if files := [f"{_backup_of(key)}/backup.json" for key in sorted(streams)[:_MOST_STREAMS]]:
+        yield Run(("ls", *files))
+
+
+def restore_stream(cluster: Cluster, key: StreamKey) -> Nats:
+    """Return the command that restores a stream from its backup, with the replicas that it should have."""
+    return Nats(("backup", "restore", "stream", _backup_of(key), *replicas(cluster)))
+
+
+def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
     """Yield the commands that restore streams on the host that has the backup."""
     for key in streams[:_MOST_STREAMS]:
         yield from step(
@@ -449,32 +413,23 @@ def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> It
         yield from step(f"Restore the other {len(streams) - _MOST_STREAMS} streams of {name} in the same way")
 
 
-def own_server(cluster: Cluster, name: str) -> tuple[str, ...]:
-    """Return the option that asks the server of one node alone: the others do not have its streams."""
-    url = _node(cluster, name).client_url
-    return option("--server", url) if url else ()
-
-
-def _with_empty_stores(cluster: Cluster, stopped: tuple[str, ...]) -> Iterator[Command]:
+def _with_empty_stores(cluster: Cluster, stopped: Mapping[str, tuple[StreamKey, ...]]) -> Iterator[AnyStep]:
     """Yield the commands that move every store aside and start all nodes; those of ``stopped`` are backed up."""
-    name = stopped[0]
-    for node in cluster.nodes:
+    name = next(iter(stopped))
+    for node in sorted(cluster.nodes, key=lambda node: node.name not in stopped):
         if isinstance(node.store, Seen):
             yield from step(
                 "5. Start all nodes with empty stores",
-                *((STOP,) if node.name not in stopped else ()),
-                *move_store_aside(
-                    node, store_aside(cluster, node), None if node.name in stopped else _whole_store(cluster, node.name)
-                ),
+                *(require_backups(stopped[node.name]) if node.name in stopped else (STOP,)),
+                move_store_aside(node, None if node.name in stopped else _whole_store(cluster, node.name)),
                 node=node.name,
             )
         if _has_other_identity(node, _node(cluster, name)):
             accounts = accounts_of(node)
             yield from step(
                 f"5. Give {node.name} the identity of {name}. Keep its server_name, ports and cluster block",
-                Command(("sudo", "mv", "-T", path_argument(accounts), path_argument(aside(cluster, accounts)))),
-                copy_files(name, "."),
-                open_file("symphony.config", "nats.config"),
+                MoveAside(accounts, Aside(accounts)),
+                CopyConfiguration(name),
                 node=node.name,
             )
     for node in cluster.nodes:
@@ -496,12 +451,6 @@ def _operator(node: Node) -> Evidence[tuple[str, ...]]:
 def replicas(cluster: Cluster) -> tuple[str, ...]:
     """Return the option for the replicas that a cluster of this size is to have."""
     return ("--replicas", str(replicas_wanted(cluster.size)))
-
-
-def _directory(node: Node | None) -> str:
-    """Return the path of a node's directory on its host, with a slash at its end; nothing where it is not known."""
-    directory = node.host_directory if node is not None else None
-    return "" if directory is None else f"{directory.rstrip('/')}/"
 
 
 def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
@@ -532,19 +481,14 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
     )
 
 
-def _remove(name: str) -> Iterator[Command]:
+def _remove(name: str) -> Iterator[AnyStep]:
     """Yield the commands that remove a node again that was started for its data."""
     # the state of consumers follows that of their stream
-    yield from step("4. Wait until all replicas are current", Command(("sleep", "15")), ALL_CURRENT)
+    yield from step("4. Wait until all replicas are current", Pause(15), ALL_CURRENT)
     yield from step(f"5. Stop {name} again, and remove it immediately", STOP, node=name)
     yield from step(
         "6. Remove it from the meta group, with system-account credentials",
-        replace(
-            nats("server", "cluster", "peer-remove", name=name, options=("-f",)),
-            operation=Operation.REMOVE,
-            target=name,
-            is_prepared=True,
-        ),
+        replace(peer_removal(name, name), is_prepared=True),
     )
 
 
@@ -553,13 +497,13 @@ def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False)
 
     ``changes`` are nodes with the directory in use and the configured one. With ``is_set`` that is yet to be set.
     """
-    commands: list[Command] = []
+    commands: list[AnyStep] = []
     every = tuple(changes)
     for name, used, configured in every:
         if used == configured:
             commands += step(
                 f"Mount or link the former store of {name} at {parent(used)} again",
-                Command(("findmnt", "-T", path_argument(parent(used)))),
+                Inspect(("findmnt", "-T", NodePath(parent(used)))),
                 node=name,
             )
             continue
@@ -572,8 +516,8 @@ def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False)
         commands += step(
             f"Move the store of {name}",
             STOP,
-            Command(("sudo", "mkdir", "-p", path_argument(parent(configured)))),
-            Command(("sudo", "mv", "-T", path_argument(used), path_argument(configured))),
+            MakeDirectory(parent(configured)),
+            Move(used, configured),
             PREPARED_START,
             node=name,
         )
@@ -595,7 +539,7 @@ def use_former_store(cluster: Cluster, paths: Mapping[str, str]) -> Remedy:
         name: step(
             f"2. Set jetstream.store_dir to {parent(paths[name])}",
             replace(
-                open_file(f"{_directory(cluster.node(name))}nats.config", change=_store_dir(parent(paths[name]))),
+                open_file("nats.config", change=_store_dir(parent(paths[name]))),
                 discards=_whole_store(cluster, name),
             ),
             node=name,
@@ -632,7 +576,7 @@ def _keep_both(cluster: Cluster, names: tuple[str, ...], what: str) -> Remedy:
     )
 
 
-def _while_stopped(changes: Mapping[str, tuple[Command, ...]]) -> tuple[Command, ...]:
+def _while_stopped(changes: Mapping[str, tuple[AnyStep, ...]]) -> tuple[AnyStep, ...]:
     """Change nodes while all of them are stopped: servers with former stores must not meet one with a new store."""
     names = tuple(changes)
     return (
@@ -652,16 +596,15 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
     names = tuple(sorted(places))
     if _has_two_histories(cluster, names):
         return _keep_both(cluster, names, "disks")
-    mounting: dict[str, tuple[Command, ...]] = {}
+    mounting: dict[str, tuple[AnyStep, ...]] = {}
     for name in names:
         mount, store = places[name]
-        kept, point, path = (path_argument(each) for each in (aside(cluster, mount), mount, store))
         mounting[name] = (
-            Command(("sudo", "mv", "-T", path, kept), discards=_whole_store(cluster, name)),
-            Command(("sudo", "mount", point)),
-            Command(("sudo", "sh", "-c", _FILL, "sh", path, kept)),
+            MoveAside(store, Aside(mount), discards=_whole_store(cluster, name)),
+            Run(("mount", NodePath(mount)), as_root=True),
+            Run(("sh", "-c", _FILL, "sh", NodePath(store), Aside(mount)), as_root=True),
         )
-    commands: list[Command] = []
+    commands: list[AnyStep] = []
     if len(names) < cluster.majority:
         for name in names:
             commands += step(f"Mount the disk of {name}", STOP, *mounting[name], PREPARED_START, node=name)
@@ -686,33 +629,15 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
     ``unused`` are the nodes with the path of that store and its streams.
     """
     names = tuple(sorted(unused))
-    commands: list[Command] = []
+    commands: list[AnyStep] = []
     for name in names:
         former, streams = unused[name]
-        storage = storage_of(_node(cluster, name))
-        moves = (
-            (
-                path_argument(f"{storage}/jetstream/{key.account}/streams/{key.name}"),
-                path_argument(f"{store_aside(cluster, _node(cluster, name))}-{key.name}"),
-                path_argument(f"{former}/{key.account}/streams/{key.name}"),
-                discard(_node(cluster, name), (key,)),
-            )
-            for key in streams[:_MOST_STREAMS]
-        )
-        commands += step(
-            f"Put the streams of {name} back while it is stopped",
-            STOP,
-            *(
-                command
-                for here, kept, there, discards in moves
-                for command in (
-                    Command(("sudo", "mv", "-T", here, kept), discards=discards),
-                    Command(("sudo", "cp", "-a", there, here)),
-                )
-            ),
-            PREPARED_START,
-            node=name,
-        )
+        node, moves = _node(cluster, name), list[AnyStep]()
+        for key in streams[:_MOST_STREAMS]:
+            below = f"/{key.account}/streams/{key.name}"
+            here, kept = f"{storage_of(node)}/jetstream{below}", replace(store_aside(node), below=below)
+            moves += (MoveAside(here, kept, discards=discard(node, (key,))), CopyFiles(former + below, name, here))
+        commands += step(f"Put the streams of {name} back while it is stopped", STOP, *moves, PREPARED_START, node=name)
         commands += step(f"Wait until {name} is healthy, then continue", WAIT)
     return Remedy(
         f"Copy these streams from the former store of {listing(names)}"
@@ -736,9 +661,7 @@ def restore_storage(cluster: Cluster, name: str) -> Remedy:
     storage = storage_of(_node(cluster, name))
     return Remedy(
         f"Restore {storage} on {name} from a backup or from its former disk. Then start {name}",
-        on_each(
-            (name,), Command(("ls", "-ld", path_argument(storage))), Command(("findmnt", "-T", path_argument(storage)))
-        ),
+        on_each((name,), Inspect(("ls", "-ld", NodePath(storage))), Inspect(("findmnt", "-T", NodePath(storage)))),
     )
 
 
@@ -750,8 +673,8 @@ def restore_named_storage(cluster: Cluster, former: Mapping[str, str]) -> Remedy
         change = SettingChange("server_name", "set", former[name])
         changes[name] = step(
             "2. Restore the former server_name, and the storage from a backup",
-            open_file(f"{_directory(node)}nats.config", change=change),
-            Command(("ls", "-ld", path_argument(storage_of(node)))),
+            open_file("nats.config", change=change),
+            Inspect(("ls", "-ld", NodePath(storage_of(node)))),
             node=name,
         )
     return Remedy(
@@ -771,12 +694,11 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     everyone = tuple(node.name for node in cluster.nodes)
     stop = "1. Stop all nodes, and copy each store"
     commands = [*step(stop, *(replace(STOP, node=name) for name in everyone))]
-    saved = {name: aside(cluster, storage_of(_node(cluster, name))) for name in names}
+    saved = {name: Aside(storage_of(_node(cluster, name))) for name in names}
     for name, path in saved.items():
-        copy = ("sudo", "cp", "-a", path_argument(storage_of(_node(cluster, name))), path_argument(path))
-        commands += step(stop, Command(copy, name))
+        commands += step(stop, CopyFiles(path.base, name, path), node=name)
     commands += step("2. Start all nodes", *(replace(PREPARED_START, node=name) for name in everyone))
-    commands += step("3. Wait until the servers have deleted these streams", WAIT, Command(("sleep", "40")))
+    commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
     present = {name: held_streams(_node(cluster, name)) for name in names}
     held: dict[str, list[StreamKey]] = {}
     for key in streams[:_MOST_STREAMS]:
@@ -786,12 +708,13 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
             # Symphony creates its own buckets when it starts
             "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
             f"Use credentials of account {_owner(cluster, key.account)}",
-            *_created(_node(cluster, name), f"{saved[name]}/jetstream/{key.account}/streams/{key.name}", key),
+            *_created(_node(cluster, name), saved[name], key),
             node=name,
         )
     commands += step("5. Stop all nodes", *(replace(STOP, node=name) for name in everyone))
     for name, keys in held.items():
-        back = tuple(_put_back(cluster, _node(cluster, name), saved[name], keys))
+        # whichever node has the replica then has the messages
+        back = (CopyFiles(saved[name], node.name, storage_of(node), _directories(*keys)) for node in cluster.nodes)
         commands += step("6. Put the data back on all nodes", *back, node=name)
     commands += step("7. Start all nodes", *(replace(PREPARED_START, node=name) for name in everyone))
     commands += step("8. Wait until the cluster is healthy", WAIT)
@@ -818,18 +741,19 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     )
 
 
-def _created(holder: Node, folder: str, key: StreamKey) -> Iterator[Command]:
-    """Yield the commands that create a stream and its consumers as they are in a directory, with one replica.
+def _created(holder: Node, saved: Aside, key: StreamKey) -> Iterator[AnyStep]:
+    """Yield the commands that create a stream and its consumers as they are in a saved store, with one replica.
 
     With several replicas, the data would have to agree with their Raft logs.
     """
-    config = ("--config", path_argument(f"{folder}/meta.inf"))
+    folder = f"/{_directories(key)[0]}"
+    config = ("--config", replace(saved, below=f"{folder}/meta.inf"))
     yield nats("stream", "add", name=key.name, options=(*config, "--replicas", "1"))
     if key.name.startswith(("-", "@")):
         return
     for each in holder.store.get().consumers:
         if (each.account, each.stream) == (key.account, key.name):
-            config = ("--config", path_argument(f"{folder}/obs/{each.name}/meta.inf"))
+            config = ("--config", replace(saved, below=f"{folder}/obs/{each.name}/meta.inf"))
             yield nats("consumer", "add", key.name, name=each.name, options=config)
 
 
@@ -858,16 +782,8 @@ def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remed
         is_there = isinstance(node.store, Seen) and target in node.store.value.accounts
         commands += step(
             "2. Rename the directory of the system account",
-            *(
-                (
-                    Command(
-                        ("sudo", "mv", "-T", path_argument(f"{folder}/{target}"), path_argument(f"{folder}.{target}"))
-                    ),
-                )
-                if is_there
-                else ()
-            ),
-            Command(("sudo", "mv", "-T", path_argument(f"{folder}/{account}"), path_argument(f"{folder}/{target}"))),
+            *((MoveAside(f"{folder}/{target}", Aside(f"{folder}.{target}")),) if is_there else ()),
+            Move(f"{folder}/{account}", f"{folder}/{target}"),
             node=name,
         )
     commands += step("3. Start all nodes", *(replace(PREPARED_START, node=name) for name in former))
@@ -902,7 +818,7 @@ def restore_by_hand(node: Node, keys: str, former: str) -> Remedy:
     """Let the operator edit nats.config; ``former`` is a value, or describes where to find it."""
     return Remedy(
         f"Set {keys} back to {former} in nats.config on {node.name} before the next start",
-        on_each((node.name,), open_file(f"{_directory(node)}nats.config")),
+        on_each((node.name,), open_file("nats.config")),
     )
 
 
@@ -911,7 +827,7 @@ def rejoin(node: Node) -> Remedy:
     return Remedy(
         f"Restore the cluster block in nats.config on {node.name}. Do not restart it yet. Run symphony-doctor again "
         "with the directories of all nodes: it names the streams that you must save first",
-        on_each((node.name,), open_file(f"{_directory(node)}nats.config")),
+        on_each((node.name,), open_file("nats.config")),
     )
 
 
@@ -928,11 +844,14 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
     """
     every = tuple(streams)[:_MOST_STREAMS]
     store = node.store.value.path if isinstance(node.store, Seen) else node.jetstream.get().store_dir
-    kept = aside(cluster, f"{_beside_store(node, store)}/diverged")
-    system = node.system_account.get()
-    folders = {f"{store}/{system}/_js_": f"{kept}/_js_"} | {
-        f"{store}/{each.account}/streams/{each.name}": f"{kept}/{each.name}-{each.account[:8]}" for each in every
-    }
+    kept = f"{_beside_store(node, store)}/diverged"
+    logs = MoveAside(
+        f"{store}/{node.system_account.get()}/_js_", Aside(kept, "/_js_"), discards=replicas_of(cluster, node)
+    )
+    copies = (
+        MoveAside(f"{store}/{each.account}/streams/{each.name}", Aside(kept, f"/{each.name}-{each.account[:8]}"))
+        for each in every
+    )
     return Remedy(
         f"Move {verb(len(every), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
         f"{listing(dict.fromkeys(each.name for each in every))} from the other nodes",
@@ -940,11 +859,8 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
             *step(f"1. Stop only {node.name}", STOP, node=node.name),
             *step(
                 "2. Move its copies and its Raft logs aside",
-                Command(("sudo", "mkdir", path_argument(kept)), discards=replicas_of(cluster, node)),
-                *(
-                    Command(("sudo", "mv", path_argument(here), path_argument(there)))
-                    for here, there in folders.items()
-                ),
+                logs,
+                *copies,
                 node=node.name,
             ),
             *step("3. Start it. It copies the streams from the other nodes", PREPARED_START, node=node.name),
@@ -961,23 +877,22 @@ def has_no_stream(cluster: Cluster, nodes: Iterable[Node]) -> bool:
     )
 
 
-def form_again(cluster: Cluster, nodes: Iterable[Node]) -> Remedy:
+def form_again(nodes: Iterable[Node]) -> Remedy:
     """Let a meta group begin anew that has never had a leader and knows no stream.
 
     It keeps the size of its first start. Without the state that is moved aside, the servers count their routes again.
     """
     every = tuple(node for node in nodes if isinstance(node.store, Seen) and isinstance(node.system_account, Seen))
-    commands: list[Command] = []
+    commands: list[AnyStep] = []
     for node in every:
         commands += step("1. Stop all nodes", STOP, node=node.name)
     for node in every:
         path = node.store.get().path
-        state = path_argument(f"{path}/{node.system_account.get()}/_js_")
-        kept = path_argument(aside(cluster, f"{_beside_store(node, path)}/former-meta-group"))
+        state, kept = f"{path}/{node.system_account.get()}/_js_", f"{_beside_store(node, path)}/former-meta-group"
         commands += step(
             "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
             open_file("nats.config"),
-            Command(("sudo", "mv", "-T", state, kept)),
+            MoveAside(state, Aside(kept)),
             node=node.name,
         )
     for node in every:
@@ -997,7 +912,7 @@ def refill(cluster: Cluster, stream: Stream) -> Remedy:
         + f"Use credentials of account {_owner(cluster, stream.account)}",
         (
             replace(scale(stream.account, stream.name, 1, stream.config), account=stream.account),
-            Command(("sleep", "10")),
+            Pause(10),
             replace(
                 scale(stream.account, stream.name, stream.config.num_replicas, stream.config), account=stream.account
             ),
@@ -1008,14 +923,13 @@ def refill(cluster: Cluster, stream: Stream) -> Remedy:
 
 def use_own_store(node: Node, path: str) -> Remedy:
     """Give a node a store of its own: it gets its streams from the other nodes."""
-    directory = _directory(node)
     return Remedy(
         f"Give {node.name} its own store. It copies its streams from the other nodes",
         (
             *step(f"1. Stop {node.name}", STOP, node=node.name),
             *step(
                 f"2. Set jetstream.store_dir to {path}",
-                open_file(f"{directory}nats.config", change=_store_dir(path)),
+                open_file("nats.config", change=_store_dir(path)),
                 node=node.name,
             ),
             *step(f"3. Start {node.name}", PREPARED_START, node=node.name),

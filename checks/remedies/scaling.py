@@ -7,8 +7,9 @@ import re
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
-    Command,
     Discard,
+    Doctor,
+    Nats,
     Need,
     Remedy,
     Risk,
@@ -73,7 +74,7 @@ def _bucket_options(stream: str, config: StreamConfig | None, option: str) -> tu
 
 def edit_stream(
     stream: str, config: StreamConfig | None, option: str, value: int, *, bucket_option: str | None = None
-) -> Command:
+) -> Nats:
     """Change one number of a stream. For a bucket `stream edit` asks a question, so `kv edit` is used where it can."""
     options = _bucket_options(stream, config, option)
     if options is not None:
@@ -89,7 +90,7 @@ def config_of(cluster: Cluster, key: StreamKey) -> StreamConfig | None:
     return found.config if found is not None else None
 
 
-def scale(account: str, stream: str, replicas: int, config: StreamConfig | None) -> Command:
+def scale(account: str, stream: str, replicas: int, config: StreamConfig | None) -> Nats:
     """Return the command that sets the replicas of a stream: with fewer of them, the servers delete copies."""
     command = edit_stream(stream, config, "--replicas", replicas)
     return replace(command, discards=Discard(((account, stream),), replicas=replicas))
@@ -124,7 +125,7 @@ def _safely(by_hand: Remedy, code: str, what: str, stream: Stream, verdict: Verd
         title=f"Make room for the replicas first. {needed}{what} afterwards"
         if needed
         else f"{what} with the doctor, which {why}",
-        commands=(Command(("symphony-doctor", "fix", "--select", code)),),
+        commands=(Doctor("fix", ("--select", code)),),
     )
 
 

@@ -5,26 +5,30 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
+    Aside,
     Cluster,
-    Command,
     FatalLine,
     FatalReason,
+    Inspect,
     Missing,
+    MoveAside,
     Node,
-    Operation,
+    NodePath,
+    ReadLog,
     Remedy,
     Risk,
+    Run,
     Seen,
+    Unit,
+    Wait,
     cannot_start,
     on_each,
-    path_argument,
-    pod_of,
 )
 
 from ..common.wording import listing, verb
-from .commands import CHECK_CONFIGURATION, COMPOSE, START, SYSTEMD, open_file, read_log, restart
+from .commands import CHECK_CONFIGURATION, START, open_file, read_log, restart, together
 from .procedures import copy_meta_state
 
 _NAMED_FILE = re.compile(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) (/.{1,4095}?): ")
@@ -49,18 +53,17 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
         # without a quorum no server gives them the state
         copied = (copy_meta_state(whole[0], damaged),)
         able = [node for node in able if node not in damaged]
-    failures = (
-        *copied,
-        *(start_after_repair(node, failed[node.name]) for node in able if node.name in failed),
-    )
+    failures = [start_after_repair(node, failed[node.name]) for node in able if node.name in failed]
     able = [node for node in able if node.name not in failed]
     hung = [node.name for node in able if isinstance(node.running, Seen) and node.running.value.hangs]
     stopped = [node.name for node in able if node.name not in hung]
-    return (
+    # what needs no person comes first: it may restore the quorum
+    return together(
+        *copied,
+        *((start(stopped),) if stopped else ()),
+        *((restart(hung, "it accepts connections but does not respond"),) if hung else ()),
         *failures,
         *((wait_until_loaded(loading),) if loading else ()),
-        *((restart(hung, "it accepts connections but does not respond"),) if hung else ()),
-        *((start(stopped),) if stopped else ()),
     )
 
 
@@ -75,7 +78,7 @@ def wait_until_loaded(nodes: Iterable[str]) -> Remedy:
     return Remedy(
         f"Wait until {listing(every, len(every))} {verb(len(every), 'has', 'have')} loaded all streams. Do not restart "
         f"{verb(len(every), 'it', 'them')}",
-        (*read_log(every, 20), Command(("symphony-doctor", "run", "--wait", "1h"))),
+        (*read_log(every, 20), Wait("", 60)),
     )
 
 
@@ -94,13 +97,7 @@ def start(nodes: Iterable[str]) -> Remedy:
     every = tuple(nodes)
     return Remedy(
         f"Start Symphony on {listing(every, len(every))} and check {verb(len(every), 'its log', 'their logs')}",
-        on_each(
-            every,
-            replace(START, comment=SYSTEMD),
-            Command(("sudo", "journalctl", "-u", "symphony", "-n", "200", "--no-pager"), comment=SYSTEMD),
-            Command(("docker", "compose", "up", "-d", "symphony"), comment=COMPOSE, operation=Operation.START),
-            Command(("docker", "compose", "logs", "--tail", "200", "symphony"), comment=COMPOSE),
-        ),
+        on_each(every, START, ReadLog(200)),
     )
 
 
@@ -133,18 +130,12 @@ def start_after_repair(node: Node, fatal: FatalLine) -> Remedy:
     step, commands = preparation(node, fatal)
     return Remedy(
         f"{step}. Then start Symphony on {node.name}",
-        (
-            *(Command(each.arguments, node.name, pipe=each.pipe, comment=each.comment) for each in commands),
-            Command(START.arguments, node.name, comment=SYSTEMD, operation=Operation.START),
-            Command(
-                ("docker", "compose", "up", "-d", "symphony"), node.name, comment=COMPOSE, operation=Operation.START
-            ),
-        ),
+        on_each((node.name,), *commands, START),
         Risk.DISRUPTIVE,
     )
 
 
-_Step = tuple[str, tuple[Command, ...]]
+_Step = tuple[str, tuple[AnyStep, ...]]
 """Steps before the start: a description, and the commands."""
 
 
@@ -159,22 +150,22 @@ def preparation(node: Node, fatal: FatalLine) -> _Step:
             used = f"port {port[1]}" if port else "the port"
             return (
                 f"Stop the process that uses {used} on {name}, or set another port in {_CONFIGURATION}",
-                (Command(("sudo", "ss", "-ltnp", *(("sport", "=", f":{port[1]}") if port else ()))),),
+                (Inspect(("ss", "-ltnp", *(("sport", "=", f":{port[1]}") if port else ())), as_root=True),),
             )
         case FatalReason.FOREIGN_ADDRESS:
             return (
                 f"Set a listen address in {_CONFIGURATION} on {name} that belongs to this host",
-                (Command(("ip", "-brief", "address")), open_file(_CONFIGURATION)),
+                (Inspect(("ip", "-brief", "address")), open_file(_CONFIGURATION)),
             )
         case FatalReason.OPEN_FILES:
             return (
                 f"Raise the limit of open files on {name}: set LimitNOFILE=65536 in section [Service]",
-                (Command(("sudo", "systemctl", "edit", "symphony")),),
+                (Run(("systemctl", "edit", Unit()), as_root=True),),
             )
         case FatalReason.MEMORY:
             return (
                 f"Give {name} more memory, or lower jetstream.max_mem in {_CONFIGURATION}",
-                (Command(("free", "-m")), open_file(_CONFIGURATION)),
+                (Inspect(("free", "-m")), open_file(_CONFIGURATION)),
             )
         case FatalReason.CONFIGURATION:
             return (
@@ -192,30 +183,28 @@ def _store_preparation(node: Node, fatal: FatalLine) -> _Step:
             state = "is read-only" if fatal.reason is FatalReason.READ_ONLY else "has errors"
             return (
                 f"Find out why the file system of {store} on {name} {state}, and make it writable",
-                (Command(("findmnt", "--target", path_argument(store))), Command(("sudo", "dmesg", "--level=err"))),
+                (Inspect(("findmnt", "--target", NodePath(store))), Inspect(("dmesg", "--level=err"), as_root=True)),
             )
         case FatalReason.STALE_MOUNT:
             return (
                 f"Stop Symphony on {name}, and unmount and mount the NFS file system of {store} again",
-                (Command(("findmnt", "--target", path_argument(store))),),
+                (Inspect(("findmnt", "--target", NodePath(store))),),
             )
         case FatalReason.DISK:
             return (
                 f"Free disk space for {store} on {name}, without deleting anything in it",
-                (Command(("df", "-h", path_argument(store))), Command(("df", "-i", path_argument(store)))),
+                (Inspect(("df", "-h", NodePath(store))), Inspect(("df", "-i", NodePath(store)))),
             )
         case FatalReason.SNAPSHOT if isinstance(node.system_account, Seen):
             meta = f"{store}/{node.system_account.value}/_js_/_meta_"
-            aside = f"/var/tmp/meta-group-of-{name}"  # noqa: S108 - a place to look at it
-            aside = f"{store}.damaged-meta-group" if pod_of(node) is not None else aside
             return (
                 f"Wait until the other nodes have a quorum. Then move the damaged meta group state on {name} aside",
-                (Command(("sudo", "mv", path_argument(meta), aside)),),
+                (MoveAside(meta, Aside(f"{store}.damaged-meta-group")),),
             )
         case FatalReason.ENCRYPTION:
             return (
                 f"Set jetstream.key in {_CONFIGURATION} on {name} to the key that encrypted its store",
-                (Command(("grep", "-nE", "key|cipher", _CONFIGURATION)), open_file(_CONFIGURATION)),
+                (Inspect(("grep", "-nE", "key|cipher", NodePath(_CONFIGURATION))), open_file(_CONFIGURATION)),
             )
         case _:
             return f"Check the log of {name} and correct the reported error", read_log((name,), 200)
@@ -232,17 +221,17 @@ def _allow(node: Node, fatal: FatalLine) -> _Step:
     path = named[1] if named and not named[1].startswith(store.removesuffix("/jetstream")) else store
     # the server makes the directory jetstream in store_dir, and both must belong to it
     above = (path.removesuffix("/jetstream"),) if path == store and path.endswith("/jetstream") else ()
-    model = path_argument(_own_file(node))
+    model = NodePath(_own_file(node))
     # the server reports a file system that is read-only in the same words
     is_unclear = "not writable" in fatal.text
     return (
         f"Make the user that runs Symphony the owner of {path} on {node.name}"
         + (". If findmnt shows `ro`, make the file system writable instead" if is_unclear else ""),
         (
-            *((Command(("findmnt", "--target", path_argument(path))),) if is_unclear else ()),
-            Command(("ls", "-ld", model, *map(path_argument, (*above, path)))),
-            *(Command(("sudo", "chown", f"--reference={model}", path_argument(each))) for each in above),
-            Command(("sudo", "chown", "-R", f"--reference={model}", path_argument(path))),
+            *((Inspect(("findmnt", "--target", NodePath(path))),) if is_unclear else ()),
+            Inspect(("ls", "-ld", model, *map(NodePath, (*above, path)))),
+            *(Run(("chown", "--reference", model, NodePath(each)), as_root=True) for each in above),
+            Run(("chown", "-R", "--reference", model, NodePath(path)), as_root=True),
         ),
     )
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
     Cluster,
-    Command,
     ConfiguredRoute,
     EvidenceEntry,
     Finding,
@@ -101,7 +101,7 @@ def _separate(cluster: Cluster, configured: list[tuple[str, ConfiguredRoute]], n
     addresses: dict[str, list[str]] = {}
     for name, route in configured:
         addresses.setdefault(name, []).append(route.address)
-    commands: list[Command] = []
+    commands: list[AnyStep] = []
     for name, found in addresses.items():
         commands += step(
             f"1. In nats.config, remove {listing(found)} from cluster.routes", *_edits(cluster, name, found), node=name
@@ -124,7 +124,7 @@ def _separate(cluster: Cluster, configured: list[tuple[str, ConfiguredRoute]], n
     )
 
 
-def _edits(cluster: Cluster, name: str, addresses: list[str]) -> Iterator[Command]:
+def _edits(cluster: Cluster, name: str, addresses: list[str]) -> Iterator[AnyStep]:
     node = cluster.node(name)
     config = node.nats_config if node is not None else None
     path = config.value.path if isinstance(config, Seen) else "nats.config"

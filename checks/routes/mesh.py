@@ -7,9 +7,9 @@ from itertools import combinations
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
@@ -135,7 +135,7 @@ def _routes_of(node: Node, wanted: Iterable[Node]) -> Iterator[EvidenceEntry]:
         yield EvidenceEntry(node.name, "ROUTEZ", f"a route to {listing(each.name for each in wanted)}", actual)
 
 
-def _reach(cluster: Cluster, target: Node, source: Node) -> Iterator[Command]:
+def _reach(cluster: Cluster, target: Node, source: Node) -> Iterator[AnyStep]:
     """Yield the command that tries the route port of a node from another one, where its address is known."""
     address = address_of(cluster, target.name)
     if address is not None:

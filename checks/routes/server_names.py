@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
@@ -13,7 +12,9 @@ from symphony_doctor.api import (
     Kind,
     Missing,
     Node,
+    ReadLog,
     Remedy,
+    Restart,
     Seen,
     Severity,
     Subject,
@@ -27,7 +28,7 @@ from ..common.wording import listing
 from ..remedies.commands import configure, edit, restart
 
 
-@check("RT004", name="server-name", severity=Severity.ERROR, needs=(Kind.SERVER_NAME,))
+@check("RT004", name="server-name", severity=Severity.ERROR, needs=(Kind.SERVER_NAME,), repairs_start=True)
 def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has no server_name, or two nodes have the same one.
 
@@ -96,7 +97,7 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
         for each in nodes
         if (node := cluster.node(each)) is not None and isinstance(node.server, Seen)
     }
-    look = on_each(nodes, Command(("sudo", "journalctl", "-u", "symphony", "--no-pager"), pipe=("grep", "Name:")))
+    look = on_each(nodes, ReadLog(grep=("Name:",)))
     if len({*started.values()}) < len(nodes):
         return Remedy(
             f"Find out which of {listing(nodes)} had the name {name} first. Set up the other one as a new node", look
@@ -126,8 +127,7 @@ def _name_server(cluster: Cluster, node: str) -> Remedy:
     return replace(
         named,
         commands=tuple(
-            replace(each, is_prepared=True) if isinstance(each, Command) and each.operation is not None else each
-            for each in named.commands
+            replace(each, is_prepared=True) if isinstance(each, Restart) else each for each in named.commands
         ),
     )
 

@@ -6,18 +6,20 @@ from collections import Counter
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
     Because,
     Certificate,
     Cluster,
-    Command,
     ConfiguredRoute,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     Missing,
     Node,
+    NodePath,
     Port,
     PortCertificate,
     Remedy,
@@ -31,7 +33,6 @@ from symphony_doctor.api import (
     check,
     known,
     on_each,
-    path_argument,
 )
 
 from ..common.route_targets import host_of, is_address
@@ -49,6 +50,7 @@ _Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
     needs=(Kind.ROUTE_TLS, Kind.CONFIGURED_ROUTES),
     explained_by=(Because("SV003", Same.SUBJECT), Because("CF006", Same.NODES)),
     compares=True,
+    repairs_start=True,
 )
 def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Only some nodes use TLS for routes, or the other nodes do not accept a certificate.
@@ -160,7 +162,7 @@ def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Findi
                     f"{own.authorities}, and restart Symphony there",
                     on_each(
                         (name,),
-                        Command(("openssl", "x509", "-noout", "-issuer", "-in", path_argument(own.certificate))),
+                        Inspect(("openssl", "x509", "-noout", "-issuer", "-in", NodePath(own.certificate))),
                         RESTART,
                     ),
                     Risk.DISRUPTIVE,
@@ -195,7 +197,7 @@ def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[
                         "Renew the CA certificate with the same key, replace it in the CA file of "
                         f"{listing(nodes)}, and restart Symphony there, one node at a time",
                         tuple(
-                            Command(("openssl", "x509", "-noout", "-dates", "-in", path_argument(path)), node)
+                            Inspect(("openssl", "x509", "-noout", "-dates", "-in", NodePath(path)), node=node)
                             for node, path in places.items()
                         ),
                         Risk.DISRUPTIVE,
@@ -249,7 +251,7 @@ def _wrong_host(routes: _Routes) -> Iterator[Finding]:
                     "and restart Symphony there",
                     on_each(
                         targets,
-                        Command(
+                        Inspect(
                             ("openssl", "s_client", "-connect", address),
                             input="/dev/null",
                             pipe=("openssl", "x509", "-noout", "-ext", "subjectAltName"),
@@ -343,11 +345,11 @@ def _reissue_for_routes(nodes: tuple[str, ...], places: dict[str, PortCertificat
     )
 
 
-def _show_usage(entry: PortCertificate) -> Command:
+def _show_usage(entry: PortCertificate) -> AnyStep:
     read = ("openssl", "x509", "-noout", "-ext", "extendedKeyUsage")
     if entry.live:
-        return Command(("openssl", "s_client", "-connect", entry.where), input="/dev/null", pipe=read)
-    return Command((*read, "-in", path_argument(entry.where)))
+        return Inspect(("openssl", "s_client", "-connect", entry.where), input="/dev/null", pipe=read)
+    return Inspect((*read, "-in", NodePath(entry.where)))
 
 
 def _shown(routes: _Routes) -> Iterator[tuple[str, ConfiguredRoute, Certificate]]:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    AnyStep,
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     LogEvent,
@@ -103,7 +104,7 @@ def _unstable(cluster: Cluster, lost: dict[tuple[str, ...], list[tuple[str, LogE
     )
 
 
-def _pings(cluster: Cluster, pair: tuple[str, ...]) -> Iterator[Command]:
+def _pings(cluster: Cluster, pair: tuple[str, ...]) -> Iterator[AnyStep]:
     """Give the command that shows packet loss from one node to another, where its address is known."""
     for name in pair:
         node = cluster.node(name)
@@ -112,5 +113,5 @@ def _pings(cluster: Cluster, pair: tuple[str, ...]) -> Iterator[Command]:
         for route in node.configured_routes.value:
             host = host_of(route.address)
             if set(route.targets) & set(pair) - {name} and is_host(host):
-                yield Command(("ping", "-c", "100", "-i", "0.2", host), name)
+                yield Inspect(("ping", "-c", "100", "-i", "0.2", host), is_inside=True, node=name)
                 return

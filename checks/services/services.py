@@ -5,15 +5,16 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     LogKind,
     Missing,
     Node,
+    ReadLog,
     Remedy,
     Same,
     Seen,
@@ -129,8 +130,8 @@ def _unhealthy(node: Node, seen: Seen[Ui], bad: list[UiAnswer]) -> Finding:
         on_each(
             (node.name,),
             # without -g curl takes brackets and braces for a pattern of many addresses
-            Command(("curl", "-s", "-g", f"http://{seen.value.address}/api/v1/health")),
-            Command(("sudo", "journalctl", "-u", "symphony", "-n", "200", "--no-pager")),
+            Inspect(("curl", "-s", "-g", f"http://{seen.value.address}/api/v1/health")),
+            ReadLog(200),
         ),
     )
     return Finding(

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    AnyStep,
     Because,
     Cluster,
-    Command,
     Consumer,
     EvidenceEntry,
     Finding,
@@ -35,7 +35,7 @@ from ..common.wording import (
     listing,
     plural,
 )
-from ..remedies.commands import nats, option
+from ..remedies.commands import nats, option, report, show
 
 _STARTED = 60.0
 """Seconds in which clients come back to a server that was restarted."""
@@ -108,7 +108,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
                 ),
                 Remedy(
                     "List the connections of the account, with system-account credentials",
-                    (Command(("nats", "server", "report", "connections", *option("--account", each.account))),),
+                    (report("connections", *option("--account", each.account)),),
                 ),
             ),
         )
@@ -246,7 +246,7 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
                 Remedy(
                     "List the consumers, and delete those that no client needs. Use credentials of account "
                     f"{account_words(cluster, account)}",
-                    (nats("consumer", "report", name=stream),),
+                    (show("consumer", "report", name=stream),),
                 ),
             ),
         )
@@ -329,7 +329,7 @@ def _position(consumer: Consumer) -> tuple[int, int, float]:
     return consumer.acknowledged, consumer.unacknowledged, consumer.active_at
 
 
-def _look(consumer: Consumer) -> Command:
+def _look(consumer: Consumer) -> AnyStep:
     if consumer.stream.startswith(("-", "@")):
-        return nats("consumer", "report", name=consumer.stream)
-    return nats("consumer", "info", consumer.stream, name=consumer.name)
+        return show("consumer", "report", name=consumer.stream)
+    return show("consumer", "info", consumer.stream, name=consumer.name)

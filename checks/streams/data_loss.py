@@ -7,11 +7,11 @@ from symphony_doctor.api import (
     NEW_META_GROUP,
     Because,
     Cluster,
-    Command,
     Evidence,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterable,
     Iterator,
     Kind,
@@ -710,7 +710,11 @@ def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:
         on_each(
             (node.name for node in cluster.nodes),
             *(
-                Command(("sudo", "find", "/", "-type", "d", "-path", f"*/{account}/streams/*", "-prune"))
+                Inspect(
+                    ("find", "/", "-type", "d", "-path", f"*/{account}/streams/*", "-prune"),
+                    as_root=True,
+                    is_inside=True,
+                )
                 for account in sorted(accounts)[:_MOST_ACCOUNTS]
             ),
         ),

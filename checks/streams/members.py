@@ -5,7 +5,6 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
@@ -19,6 +18,7 @@ from symphony_doctor.api import (
     Stream,
     Subject,
     Verdict,
+    Wait,
     check,
     known,
     preflight_scaling,
@@ -29,7 +29,7 @@ from ..common.streams import YOUNG, subject_of
 from ..common.wording import DIVIDED, DOWN, ISOLATED, listing, plural, verb
 from ..remedies.scaling import add_missing_replicas
 
-_WAIT_FOR_PEERS = Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m"))
+_WAIT_FOR_PEERS = Wait("JS018", 6)
 
 
 @check(

@@ -5,10 +5,10 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     JetStream,
     Kind,
@@ -157,7 +157,10 @@ def _try_packets(cluster: Cluster, name: str) -> Iterator[Remedy]:
     yield Remedy(
         f"The routes of {name} are open, but no messages arrive. Check on {name} whether large packets are lost. If "
         "only the second ping gets replies, set a lower MTU on the network interfaces of all nodes",
-        tuple(Command(("ping", "-M", "do", "-c", "3", "-s", str(size), host), name) for size in _PACKETS),
+        tuple(
+            Inspect(("ping", "-M", "do", "-c", "3", "-s", str(size), host), is_inside=True, node=name)
+            for size in _PACKETS
+        ),
     )
 
 
@@ -176,7 +179,7 @@ def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Find
         subject=_META_LEADER,
         nodes=tuple(entry.source for entry in evidence),
         evidence=evidence,
-        remedies=(form_again(cluster, cluster.nodes),),
+        remedies=(form_again(cluster.nodes),),
     )
 
 

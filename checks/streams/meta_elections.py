@@ -5,7 +5,6 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
@@ -13,6 +12,7 @@ from symphony_doctor.api import (
     Kind,
     LogEvent,
     LogKind,
+    ReadLog,
     Remedy,
     Same,
     Seen,
@@ -83,11 +83,7 @@ def meta_leader_unstable(
                     "Find out which node was the leader before each election, and check its load and its network",
                     (
                         LIST_SERVERS,
-                        Command(
-                            ("sudo", "journalctl", "-u", "symphony", "--no-pager"),
-                            next(iter(found)),
-                            pipe=("grep", "metadata leader"),
-                        ),
+                        ReadLog(grep=("metadata leader",), node=next(iter(found))),
                     ),
                 ),
             ),

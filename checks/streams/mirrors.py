@@ -29,7 +29,7 @@ from symphony_doctor.api import (
 
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
 from ..common.wording import DIVIDED, LESS_REDUNDANT, account_words, by_server_name, plural
-from ..remedies.commands import nats, restart
+from ..remedies.commands import nats, restart, show
 
 _CLOCKS = 1.0
 """Seconds by which the times of two servers can differ."""
@@ -153,7 +153,7 @@ def _outlived(cluster: Cluster, stream: Stream, node: str, origin: Stream) -> Fi
             if is_in_memory
             else Remedy(
                 f"Delete the mirror and create it again, with credentials of account {account}",
-                (nats("stream", "info", name=stream.name),),
+                (show("stream", "info", name=stream.name),),
             ),
         ),
     )
@@ -171,7 +171,7 @@ def _without_origin(cluster: Cluster, stream: Stream, node: str, origin: str) ->
             Remedy(
                 f"Create {origin} or restore it from a backup. If it was deleted on purpose, delete {stream.name} as "
                 f"well, with credentials of account {account}",
-                (nats("stream", "info", name=stream.name),),
+                (show("stream", "info", name=stream.name),),
             ),
             # with messages it is the last copy
             *((_delete_empty(stream, origin, account),) if stream.state and not stream.state.messages else ()),
@@ -253,7 +253,7 @@ def _finding(cluster: Cluster, stream: Stream, node: str, faults: dict[str, _Fau
             Remedy(
                 f"Check the stream and its origin, with credentials of account "
                 f"{account_words(cluster, stream.account)} and of the origin's account",
-                (nats("stream", "info", name=stream.name), nats("stream", "info", name=first)),
+                (show("stream", "info", name=stream.name), show("stream", "info", name=first)),
             ),
         ),
         severity=Severity.INFO if all(fault.catching_up for fault in faults.values()) else None,

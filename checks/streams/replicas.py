@@ -34,7 +34,7 @@ from ..common.clocks import is_young
 from ..common.samples import is_catching_up, replica_before, seconds_between, states_before, trend
 from ..common.streams import STORED, YOUNG, subject_of
 from ..common.wording import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, by_server_name, listing, plural, verb
-from ..remedies.commands import nats, restart
+from ..remedies.commands import restart, show
 from ..remedies.procedures import refill
 from ..remedies.scaling import resubmit
 from ..remedies.starting import bring_up
@@ -201,7 +201,7 @@ def _replica_remedies(
     if down:
         return start(down)
     again = resubmit(cluster, stream)
-    look = Remedy("Check whether the replica catches up", (nats("stream", "info", name=stream.name),))
+    look = Remedy("Check whether the replica catches up", (show("stream", "info", name=stream.name),))
     known = [name for name in nodes if cluster.node(name) is not None]
     # its configuration is there already: to reapply it does nothing
     return (

@@ -5,15 +5,16 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     Disk,
     EvidenceEntry,
     FatalReason,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     JetStream,
     Kind,
+    NodePath,
     Remedy,
     Same,
     Seen,
@@ -24,13 +25,12 @@ from symphony_doctor.api import (
     check,
     known,
     on_each,
-    path_argument,
     size_words,
 )
 
 from ..common.streams import largest_reservations, limit_of
 from ..common.wording import account_words, plural
-from ..remedies.commands import REPORT_JETSTREAM, edit, nats, push_commands
+from ..remedies.commands import REPORT_JETSTREAM, edit, nats, push_commands, report
 from ..remedies.scaling import edit_stream
 from ..remedies.starting import fatal_line
 
@@ -130,7 +130,7 @@ def _limits(node: str, seen: Seen[JetStream], most: float, full: float) -> Itera
             remedies=(
                 Remedy(
                     "Find the accounts and streams that use the most space, with system-account credentials",
-                    (REPORT_JETSTREAM, Command(("nats", "server", "report", "accounts"))),
+                    (REPORT_JETSTREAM, report("accounts")),
                 ),
                 edit(
                     "nats.config",
@@ -231,9 +231,9 @@ def _disk(node: str, path: str, disk: Disk, full: float) -> Finding:
                 f"Free disk space on {node}. These commands show what uses it",
                 on_each(
                     (node,),
-                    Command(("df", "-h", path_argument(path))),
+                    Inspect(("df", "-h", NodePath(path))),
                     # accounts, and the streams of each
-                    Command(("du", "-xh", "-d", "3", path_argument(path))),
+                    Inspect(("du", "-xh", "-d", "3", NodePath(path))),
                 ),
             ),
         ),
@@ -259,8 +259,8 @@ def _files(node: str, path: str, disk: Disk, full: float) -> Finding:
                 f"Delete files that are not needed on {node}. These commands show where the most files are",
                 on_each(
                     (node,),
-                    Command(("df", "-i", path_argument(path))),
-                    Command(("du", "--inodes", "-xd", "3", path_argument(path))),
+                    Inspect(("df", "-i", NodePath(path))),
+                    Inspect(("du", "--inodes", "-xd", "3", NodePath(path))),
                 ),
             ),
         ),

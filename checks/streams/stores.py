@@ -8,18 +8,19 @@ from collections.abc import Iterable
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     FatalLine,
     FatalReason,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     JetStream,
     Kind,
     LogKind,
     Missing,
     Node,
+    NodePath,
     Remedy,
     Risk,
     Same,
@@ -28,16 +29,16 @@ from symphony_doctor.api import (
     Store,
     StreamKey,
     Subject,
+    Wait,
     check,
     known,
     on_each,
-    path_argument,
     store_reason,
 )
 
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
-from ..remedies.commands import LIST_SERVERS, open_file, restart_commands
-from ..remedies.procedures import mount_volume, move_store, on_one_machine, use_own_store
+from ..remedies.commands import LIST_SERVERS, RESTART, open_file
+from ..remedies.procedures import mount_volume, move_store, use_own_store
 from ..remedies.starting import preparation
 
 _RECENT = 60.0
@@ -121,10 +122,7 @@ def _cannot_use(node: Node, reason: FatalReason, entries: list[EvidenceEntry]) -
         remedies=(
             Remedy(
                 f"{step}. Then restart Symphony there",
-                (
-                    *(Command(each.arguments, node.name, pipe=each.pipe, comment=each.comment) for each in commands),
-                    *restart_commands((node.name,)),
-                ),
+                on_each((node.name,), *commands, RESTART),
                 Risk.DISRUPTIVE,
             ),
         ),
@@ -174,7 +172,7 @@ def _too_old(cluster: Cluster, node: Node, streams: dict[StreamKey, EvidenceEntr
         remedies=(
             Remedy(
                 f"Upgrade {node.name} to the version of the other nodes" + (f", {newest}" if newest else ""),
-                (LIST_SERVERS, Command(("symphony-doctor", "run", "--wait", "5m"))),
+                (LIST_SERVERS, Wait("", 5)),
                 Risk.DISRUPTIVE,
             ),
         ),
@@ -228,7 +226,7 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
         sharing = [
             node
             for node in nodes
-            if any(everywhere or on_one_machine(node, other) for other in nodes if other is not node)
+            if any(everywhere or node.shares_machine_with(other) for other in nodes if other is not node)
         ]
         if not sharing:
             continue
@@ -339,9 +337,9 @@ def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
                     for name, mount in mounts.items()
                     for command in on_each(
                         (name,),
-                        Command(("findmnt", "--output", "TARGET,UUID,FSTYPE,FSROOT", path_argument(mount))),
+                        Inspect(("findmnt", "--output", "TARGET,UUID,FSTYPE,FSROOT", NodePath(mount))),
                         open_file("/etc/fstab"),
-                        Command(("findmnt", "--verify")),
+                        Inspect(("findmnt", "--verify")),
                     )
                 ),
             ),

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
@@ -44,6 +43,7 @@ from ..common.wording import (
     verb,
 )
 from ..remedies.commands import nats, option, restart, restart_commands
+from ..remedies.procedures import back_up_stream, restore_stream
 from ..remedies.scaling import resubmit, set_replicas
 
 
@@ -277,7 +277,7 @@ def _from_whole_copy(cluster: Cluster, stream: Stream, lacking: tuple[str, ...],
     return Remedy(
         f"{title}. Then restart {listing(lacking)}",
         (
-            replace(move, comment=f"1. Make {source} the leader"),
+            replace(move, heading=f"1. Make {source} the leader"),
             *(replace(each, is_prepared=each.operation is not None) for each in restart_commands(lacking)),
         ),
         Risk.DISRUPTIVE,
@@ -287,17 +287,15 @@ def _from_whole_copy(cluster: Cluster, stream: Stream, lacking: tuple[str, ...],
 
 def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
     """Make a stream anew of which no disk has the files."""
-    folder = f"backup-{stream.account[:8]}/{stream.name}"
+    key = StreamKey(stream.account, stream.name)
     return Remedy(
         "Back up the stream now, then delete and restore it. Its server still has the deleted files open, and a "
         f"restart loses them. Use credentials of account {account_words(cluster, stream.account)}",
         (
             # it is deleted only after the backup has succeeded
-            replace(
-                nats("backup", "stream", name=stream.name, options=(folder,)),
-                then=nats("stream", "rm", name=stream.name, options=("-f",)).arguments,
-            ),
-            Command(("nats", "backup", "restore", "stream", folder, "--replicas", str(replicas_wanted(cluster.size)))),
+            back_up_stream(key),
+            replace(nats("stream", "rm", name=stream.name, options=("-f",)), is_joined=True),
+            restore_stream(cluster, key),
         ),
         Risk.DESTRUCTIVE,
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
-    Command,
+    Doctor,
     EvidenceEntry,
     Finding,
     Gap,
@@ -21,7 +21,7 @@ from symphony_doctor.api import (
 from ..common.streams import subject_of
 from ..common.wording import plural
 
-_FINISH = Command(("symphony-doctor", "fix", "--select", "JS022"))
+_FINISH = Doctor("fix", ("--select", "JS022"))
 
 
 @check("JS022", name="scaling-unfinished", severity=Severity.WARNING, transient=True, needs=(Kind.STREAMS,))

@@ -16,7 +16,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
-from symphony_doctor.model.finding import join_names
+from symphony_doctor.model.words import join_names
 
 if TYPE_CHECKING:
     from symphony_doctor.model.log import Log

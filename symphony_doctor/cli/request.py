@@ -122,8 +122,27 @@ def request_of(
         is_gentle=gentle and not offline,
         uses_seeds=not no_seeds,
         options=_words(options),
+        repeated=None if servers or bundles else _words(options | _in_full(options, logs)),
         is_named=is_named or inventory is not None or profile is not None,
     )
+
+
+def _in_full(options: Mapping[str, Any], logs: tuple[str, ...]) -> dict[str, object]:
+    """Return the options that name files, with full paths. A later command examines the running cluster."""
+    paths = {name: each.absolute() for name, each in options.items() if isinstance(each, Path)}
+    return paths | {
+        "creds": tuple(each.absolute() for each in options["creds"]),
+        "node": tuple(map(_named_path_in_full, options["node"])),
+        "log": tuple(map(_named_path_in_full, logs)),
+        "offline": False,
+    }
+
+
+def _named_path_in_full(text: str) -> str:
+    """Return ``[NAME=]PATH`` with a full path, if that is one of this machine."""
+    name, separator, path = ("", "", text) if Path(expanded(text)).exists() else text.partition("=")
+    local = Path(expanded(path))
+    return f"{name}{separator}{local.absolute()}" if path and local.exists() else text
 
 
 def _words(options: Mapping[str, object]) -> tuple[str, ...]:

@@ -11,7 +11,7 @@ import click
 
 from symphony_doctor.commands.lab import LabFailed
 from symphony_doctor.errors import DoctorError, UsageError
-from symphony_doctor.workflows.diagnose import diagnose_cluster, diagnose_with_snapshot, new_secrets, write
+from symphony_doctor.workflows.diagnose import diagnose_cluster, diagnose_with_snapshot, for_people, new_secrets, write
 from symphony_doctor.workflows.rules import load_rules
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
             _say("4. Diagnosing the cluster again:")
             known = new_secrets()
             report, cluster = await diagnose_with_snapshot(request, rules, known)
-            write(report, known, color=color)
+            write(for_people(report, cluster, request), known, color=color)
             if report.is_healthy:
                 raise DemoFailed("the diagnosis did not find the fault")
             _say("5. Repairing the cluster:")

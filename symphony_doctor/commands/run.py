@@ -28,6 +28,7 @@ from symphony_doctor.commands.checks import CHECKS_DIR
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, is_colored, is_screen, write_clean
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS
@@ -48,6 +49,7 @@ _LONGEST_PAUSE = 60.0
 _SHARE = 0.01
 """Of a core, which watching a healthy cluster may use."""
 
+_FINDING = lazy_pattern(r"[A-Z]{2,5}\d{3}-[0-9a-f]{10}\S*")
 _CLEARED = "\x1b[H\x1b[2J\x1b[3J"
 """Cursor home, screen and what was scrolled out cleared (ECMA-48, xterm)."""
 
@@ -128,7 +130,7 @@ def _processor_seconds() -> float:
     multiple=True,
     metavar="CODES",
     shell_complete=complete_codes,
-    help="Run only these checks; prefixes work: RT,JS001.",
+    help="Run only these checks; prefixes work: RT,JS001. For a repair, also the ID of a finding.",
 )
 @click.option(
     "--ignore",
@@ -206,10 +208,14 @@ def command(
         bundle, is_narrowed = bool(request.bundles), baseline is not None
         check(others={"--fix": fix, "--wait": bool(wait), "--bundle": bundle, "--baseline": is_narrowed})
     loaded = load_rules(checks_directories, request.judging)
-    rules = choose(loaded, codes(selected), codes(ignored))
+    findings = frozenset(each for each in codes(selected) if _FINDING.fullmatch(each))
+    if findings and not fix:
+        raise UsageError(f"--select {min(findings)} is the ID of a finding, which works only with fix. Use its code")
+    wanted = [each.partition("-")[0] if each in findings else each for each in codes(selected)]
+    rules = choose(loaded, wanted, codes(ignored))
     if output is not None:
         check_writable(output)
-    repair_options = read_repair_options(**repairs, saved=saved)
+    repair_options = replace(read_repair_options(**repairs, saved=saved), findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
     known, problems, has_failed = new_secrets(), not_loaded(loaded), False
     looking = partial(diagnose_cluster, checks=rules, known=known, problems=problems)

@@ -18,6 +18,9 @@ from symphony_doctor.model.cluster import Cluster, Kind, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 from symphony_doctor.model.report import CheckResult, CustomThreshold, NodeCoverage, Report
+from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.shared_restart import share_restart
+from symphony_doctor.steps.surroundings import Surroundings
 
 _SOURCES: tuple[tuple[str, tuple[Kind, ...]], ...] = (
     ("files", (Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG, Kind.ACCOUNT_FILES, Kind.STREAM_DIRECTORIES, Kind.STORE)),
@@ -39,6 +42,7 @@ def diagnose(
     problems: Iterable[str] = (),
     deadline: float = DEADLINE,
     judging: Judging = DEFAULT_JUDGING,
+    surroundings: Surroundings | None = None,
 ) -> Report:
     """Run ``checks`` over ``cluster`` and return the report, root causes first, and without what is muted."""
     rules = tuple(checks)
@@ -50,7 +54,10 @@ def diagnose(
         nodes=coverage(cluster),
         results=tuple(outcome.result for outcome in outcomes),
         findings=safeguard(
-            explain(outcomes), cluster, {each.check.code for each in outcomes if each.check.protects_data}
+            explain(outcomes),
+            cluster,
+            {each.code for each in rules if each.protects_data},
+            {each.code for each in rules if each.repairs_start},
         ),
         problems=tuple(problems),
         unseen=(*cluster.unseen, *_refused(cluster, [outcome.result for outcome in outcomes])),
@@ -65,7 +72,13 @@ def diagnose(
         certificates=certificate_expiries(cluster),
         jwts=jwt_expiries(cluster),
     )
-    return mute(report, rules, judging.mutes)
+    report = share_restart(mute(report, rules, judging.mutes))
+    renderer = Renderer(cluster, surroundings)
+    findings, muted = (
+        tuple(each.with_remedies(renderer.remedies(each.finding)) for each in some)
+        for some in (report.findings, report.muted)
+    )
+    return replace(report, findings=findings, muted=muted)
 
 
 def _account_name(cluster: Cluster, key: str) -> str:

@@ -23,13 +23,17 @@ class Provider(Struct, frozen=True):
     directory: Path | None = None
 
 
+BUILT_IN_ORIGIN = f"symphony-doctor {__version__}"
+BUILT_IN_ACTIONS = Provider("symphony_doctor.remedies.actions", "symphony-doctor")
+
+
 def installed_providers() -> tuple[Provider, ...]:
     """Return the entry points of the group ``symphony_doctor.checks``, the built-in one first.
 
     The built-in one is known by the package that it names: anybody can name an entry point ``builtin``.
     """
     if not _somebody_else_has_rules(sys.path):
-        return (Provider(GROUP, f"symphony-doctor {__version__}"),)
+        return (Provider(GROUP, BUILT_IN_ORIGIN),)
     from importlib.metadata import entry_points  # noqa: PLC0415 - its import costs as much as that of all rules
 
     found = []

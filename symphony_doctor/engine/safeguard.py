@@ -10,32 +10,42 @@ from functools import cache
 
 from msgspec.structs import replace
 
+from symphony_doctor.engine.gating import COMING_BACK, Gating
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copies import Copies
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.safety.prediction import Loss, Prediction
-from symphony_doctor.safety.refusal import condition, copy_condition, copy_refusal, discards, operations, refusal
+from symphony_doctor.safety.refusal import condition, copy_condition, copy_refusal, operations, refusal
+from symphony_doctor.steps.earlier_commands import with_procedure
 
 
 def safeguard(
-    findings: Iterable[ReportedFinding], cluster: Cluster, protecting: Collection[str]
+    findings: Iterable[ReportedFinding], cluster: Cluster, protecting: Collection[str], starting: Collection[str] = ()
 ) -> tuple[ReportedFinding, ...]:
-    """Replace each remedy that would destroy data by what must happen or be known first.
+    """Replace each remedy that would destroy data by what must happen or be known first, and apply the gate.
 
-    ``protecting`` are the codes of the rules that warn of a loss: their findings have the safe procedures.
+    ``protecting`` are the codes of the checks that warn of a loss: their findings have the safe procedures.
+    ``starting`` are those of the checks whose remedies let a node start and rejoin.
     """
     every = tuple(findings)
-    prediction = Prediction(cluster)
+    prediction, copies, gating = Prediction(cluster), Copies(cluster), Gating(cluster)
     procedures = {name: each.code for each in reversed(every) if each.code in protecting for name in each.finding.nodes}
-    copies = Copies(cluster)
-    checked = cache(lambda remedy: _checked(_with_copies_kept(remedy, copies), prediction, procedures))
-    return tuple(each.with_remedies(map(checked, each.finding.remedies)) for each in every)
+
+    @cache
+    def checked(remedy: Remedy, *, repairs_start: bool) -> Remedy:
+        kept = _checked(_with_copies_kept(with_procedure(remedy), copies), prediction, procedures)
+        return gating.remedy(kept, COMING_BACK if repairs_start else ())
+
+    return tuple(
+        each.with_remedies(checked(remedy, repairs_start=each.code in starting) for remedy in each.finding.remedies)
+        for each in every
+    )
 
 
 def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
     """Let a remedy give up a copy only if the one that stays has all its messages, or if a person decides so."""
-    cost = copies.cost(discards(remedy.commands))
+    cost = copies.cost(each.discards for each in remedy.procedure if each.discards is not None)
     if cost.is_free:
         return remedy
     if cost.conflicts and not cost.is_choice:
@@ -52,7 +62,7 @@ def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
 
 
 def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, str]) -> Remedy:
-    for operation, nodes in operations(remedy.commands).items():
+    for operation, nodes in operations(remedy.procedure).items():
         forecast = prediction.forecast(operation, nodes)
         loss = next(iter(forecast.risks), None)
         if isinstance(loss, Loss):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from msgspec import Struct
 
@@ -11,6 +11,10 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.earlier_arguments import Version1Arguments
 from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.steps import AnyStep
+
+PROCEDURE: Final = "nodes.procedure"
+"""The action that applies the steps of a remedy which names no action."""
 
 
 class RepairRefused(Exception):  # noqa: N818 - named by what it is
@@ -49,7 +53,7 @@ class Step(Struct, frozen=True):
     risk: Risk
     access: Access | None = None
     confirm: str = ""
-    afterwards: tuple[Command | str, ...] = ()
+    afterwards: tuple[AnyStep | Command | str, ...] = ()
     waits: bool = False
     operation: Operation | None = None
     targets: tuple[str, ...] = ()

@@ -73,6 +73,8 @@ class Check(Struct, frozen=True):
     """it warns of data loss, so its findings are listed first"""
     compares: bool = False
     """it compares all nodes, so a pass on only some of them proves nothing"""
+    repairs_start: bool = False
+    """its remedies remove what keeps a node from starting or rejoining, so the gate lets them restart it"""
 
     def __post_init__(self) -> None:
         """Validate every field that the engine and the reports rely on."""
@@ -112,6 +114,7 @@ def _fault(rule: Check) -> str | None:
         ("parameters", rule.parameters, Parameter),
         ("transient", (rule.transient,), bool),
         ("compares", (rule.compares,), bool),
+        ("repairs_start", (rule.repairs_start,), bool),
         ("protects_data", (rule.protects_data,), bool),
     )
     for what, values, expected in typed:

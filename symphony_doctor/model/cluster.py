@@ -242,6 +242,15 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
         """Return the node's server name, which its peers use; the node's name if the server name is unknown."""
         return self.server_name.value if isinstance(self.server_name, Seen) else self.name
 
+    def shares_machine_with(self, other: Node) -> bool:
+        """Return whether both nodes run on the doctor's machine: two servers of one host cannot share a port."""
+        if any("://" in (node.directory or "://") for node in (self, other)):
+            return False
+        if isinstance(self.nats_config, Missing) or isinstance(other.nats_config, Missing):
+            return False
+        mine, theirs = self.nats_config.value.client, other.nats_config.value.client
+        return mine is not None and theirs is not None and mine.port != theirs.port
+
     @property
     def is_up(self) -> bool:
         """Tell whether the node's server is known to be running."""

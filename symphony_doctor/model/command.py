@@ -14,7 +14,6 @@ from itertools import groupby
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 EDITOR: Final = "${EDITOR:-vi}"
 """The program of a command that stands for a person who edits files: reports show an instruction."""
@@ -83,7 +82,7 @@ class Discard(Struct, frozen=True):
     replicas: int = 0
 
 
-class Command(Struct, frozen=True):
+class Command(Struct, frozen=True, tag=True):
     """One command line: a program and its arguments, which reach it exactly as they are here.
 
     ``node`` is the host that it must run on; ``None`` is any machine that reaches the cluster. ``input`` is the file
@@ -119,18 +118,14 @@ class Command(Struct, frozen=True):
     """the copies of streams that it moves aside or deletes"""
     is_shell_line: bool = False
     """its one argument is a line from the source of a check for version 1 of the API: it is shown, and never run"""
-
-
-WAIT_HEALTHY: Final = Command(
-    ("symphony-doctor", "run", "--select", "QU001,QU002,QU004,SV004", "--wait", "2m"),
-    comment="Wait until all nodes are healthy",
-)
-"""Between the restarts of two nodes."""
-
-
-def on_each(nodes: Iterable[str], *commands: Command) -> tuple[Command, ...]:
-    """Return the commands for each of some nodes, in the order of the nodes."""
-    return tuple(replace(command, node=node) for node in nodes for command in commands)
+    only_reads: bool = False
+    """a person reads its output before anything else is changed"""
+    is_here: bool = False
+    """it concerns ``node``, but runs on the doctor's machine"""
+    is_relative: bool = False
+    """it has a path that starts at the node's directory, which is unknown"""
+    checks_pipe: bool = False
+    """it also fails if the first program of its pipe fails"""
 
 
 def path_argument(path: str) -> str:
@@ -166,21 +161,20 @@ def confirmation(name: str) -> str:
     return shell_line(*((f"--yes-destructive={name}",) if name.startswith("-") else ("--yes-destructive", name)))
 
 
-def paste_lines(commands: Iterable[Command | str], *, in_order: bool, name_nodes: bool = False) -> tuple[str, ...]:
-    """Return the lines that can be pasted into a shell, for all reports.
+def paste_lines(commands: Iterable[Command | str], *, in_order: bool) -> tuple[str, ...]:
+    """Return commands as single lines, for programs. People get ``model.blocks``.
 
-    Comments say which service manager and, where nodes need different commands, which node the next lines are for.
+    Comments have the headings and, where nodes need different commands, the node that the next lines are for.
     A command that cannot be pasted safely is replaced by a comment that explains it. With ``in_order`` the other
-    commands for that node are left out too, because each relies on those before it. With ``name_nodes`` a comment names
-    the node also where all nodes need the same commands.
+    commands for that node are left out too, because each relies on those before it.
     """
     blocks = lines_by_node(commands, in_order=in_order)
-    if len({lines for _, lines in blocks}) <= 1 and not name_nodes:
+    if len({lines for _, lines in blocks}) <= 1:
         return blocks[0][1] if blocks else ()
     return tuple(
         line
         for node, lines in blocks
-        for line in (f"# on {_comment(node) if node is not None else 'any machine'}", *lines)
+        for line in (f"# on {harmless(node, _LONGEST_SHOWN) if node is not None else 'any machine'}", *lines)
     )
 
 
@@ -195,7 +189,7 @@ def lines_by_node(
 
 
 def _block(commands: tuple[Command, ...], *, in_order: bool) -> tuple[str, ...]:
-    explained = tuple(dict.fromkeys(filter(None, map(_explanation, commands))))
+    explained = tuple(dict.fromkeys(filter(None, map(explanation, commands))))
     if explained and in_order:
         return explained
     return tuple(_lines(commands))
@@ -206,22 +200,24 @@ def _lines(commands: Iterable[Command]) -> Iterator[str]:
     has_told = False
     for command in commands:
         if command.comment and command.comment != heading:
-            yield f"# {_comment(command.comment, _LONGEST_COMMENT)}"
+            yield f"# {harmless(command.comment)}"
         heading = command.comment
         if not has_told and command.needs_credentials:
             has_told = True
             yield EXPORT_CREDENTIALS
         if command.arguments:
-            yield _explanation(command) or (_instruction if command.arguments[0] == EDITOR else _shell)(command)
+            yield explanation(command) or (edit_instruction if command.arguments[0] == EDITOR else command_line)(
+                command
+            )
 
 
-def _instruction(command: Command) -> str:
+def edit_instruction(command: Command) -> str:
     """Return a comment that says which file to edit, and how: ``# Edit FILE line N: change KEY from OLD to NEW``."""
-    files = " and ".join(_comment(each, _LONGEST_COMMENT) for each in command.arguments[1:])
+    files = " and ".join(harmless(each) for each in command.arguments[1:])
     change = command.change
     if change is None:
         return f"# Edit {files}"
-    key, value, old = (_comment(each, _LONGEST_COMMENT) for each in (change.key, change.value, change.old))
+    key, value, old = (harmless(each) for each in (change.key, change.value, change.old))
     words = {
         "set": f"change {key} from {old} to {value}" if change.old else f"set {key} to {value}",
         "copy": f"set {key} to the value of {value}",
@@ -231,19 +227,18 @@ def _instruction(command: Command) -> str:
     return f"# Edit {files}{f' line {change.line}' if change.line else ''}{f': {words}' if words else ''}"
 
 
-def _explanation(command: Command) -> str:
+def explanation(command: Command) -> str:
     """Return a comment that says why a command is not shown; nothing where it can be pasted."""
     if command.withheld:
-        return f"# No command for {_comment(command.arguments[-1])}: {command.withheld}"
+        return f"# No command for {harmless(command.arguments[-1], _LONGEST_SHOWN)}: {command.withheld}"
     for text in (*command.arguments, command.input or "", *command.pipe, *command.then):
-        if not text.isprintable():
-            return f"# No command for {_comment(text)}: it contains characters that cannot be pasted safely"
-        if len(text) > _LONGEST:
-            return f"# No command for {_comment(text)}: it is too long"
+        if not text.isprintable() or len(text) > _LONGEST:
+            why = "it is too long" if text.isprintable() else "it contains characters that cannot be pasted safely"
+            return f"# No command for {harmless(text, _LONGEST_SHOWN)}: {why}"
     return ""
 
 
-def _comment(text: str, most: int = _LONGEST_SHOWN) -> str:
+def harmless(text: str, most: int = _LONGEST_COMMENT) -> str:
     """Return a text for a comment: zsh runs comments that are pasted into it, unless it is told otherwise."""
     shown = "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
     shown = shown.replace("##", "# #")
@@ -252,7 +247,7 @@ def _comment(text: str, most: int = _LONGEST_SHOWN) -> str:
     return shown if _PLAIN.fullmatch(shown) else shlex.quote(shown)
 
 
-def _shell(command: Command) -> str:
+def command_line(command: Command) -> str:
     """Return a command as one line for sh, bash, zsh and fish."""
     if command.is_shell_line:
         return command.arguments[0]
@@ -262,6 +257,8 @@ def _shell(command: Command) -> str:
         return line + IN_BACKGROUND
     if command.pipe:
         line += f" | {_join(command.pipe)}"
+    if command.checks_pipe:
+        line = _join(("bash", "-o", "pipefail", "-c", line))
     return f"{line} && {_join(command.then)}" if command.then else line
 
 

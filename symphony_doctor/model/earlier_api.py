@@ -80,7 +80,7 @@ def with_shell_lines(finding: Finding, rule: Check) -> Finding:
     return structs.replace(finding, remedies=tuple(remedies))
 
 
-def _lines(commands: tuple[Command | str, ...], author: Callable[..., object]) -> tuple[Command | str, ...]:
+def _lines(commands: tuple[T | str, ...], author: Callable[..., object]) -> tuple[T | Command | str, ...]:
     if not _may_be_version_1(author):
         return commands
     module = str(_namespace(author).get("__name__"))

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from enum import IntEnum, StrEnum
 
 from msgspec import Struct
 
+from symphony_doctor.model.blocks import Block, blocks_of
 from symphony_doctor.model.command import Command, lines_by_node, paste_lines
 from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.steps import AnyStep
 
 
 class Severity(IntEnum):
@@ -37,12 +38,6 @@ class Risk(StrEnum):
     DESTRUCTIVE = "destructive"
 
 
-def join_names(names: Iterable[str]) -> str:
-    """Join names as a sentence does: ``a, b and c``."""
-    every = list(names)
-    return " and ".join(filter(None, [", ".join(every[:-1]), *every[-1:]]))
-
-
 class Subject(Struct, frozen=True):
     """The one thing a finding is about; with the code it makes the finding's identity.
 
@@ -65,30 +60,46 @@ class EvidenceEntry(Struct, frozen=True):
 
 
 class Remedy(Struct, frozen=True):
-    """A way to repair: commands for people, and the action by which the doctor could do it.
+    """A way to repair: its steps, and the action with which the doctor can do it.
 
-    A command that is a plain string is one of a rule for version 1 of the API. ``parameters`` are what the action is
-    to be given, by name; they hold no secret. ``refused_action`` would destroy data now: the title says why.
+    A check gives its steps as ``commands``. The engine moves them to ``procedure``, and puts the ``Command`` values
+    that print them in their place. ``parameters`` are the arguments of the action, by name; they hold no secret.
+    ``refused_action`` would destroy data now: the title says why.
     """
 
     title: str
-    commands: tuple[Command | str, ...]
+    commands: tuple[AnyStep | Command | str, ...]
     risk: Risk = Risk.SAFE
     action: str | None = None
     parameters: tuple[tuple[str, str], ...] = ()
     refused_action: str | None = None
     without_restart: str = ""
     """the title without the restart that follows an edit: several findings can share one restart"""
+    procedure: tuple[AnyStep, ...] = ()
+    fix_command: str = ""
+    """the command with which the doctor applies this remedy, if it can"""
 
     @property
     def lines(self) -> tuple[str, ...]:
-        """Return the commands as lines to paste: what every report shows."""
-        return paste_lines(self.commands, in_order=self.risk is not Risk.SAFE)
+        """Return the commands as single lines, for programs."""
+        return paste_lines(self._printed, in_order=self.risk is not Risk.SAFE)
 
     @property
     def steps(self) -> tuple[tuple[str | None, tuple[str, ...]], ...]:
-        """Return the same lines in blocks, each with the node that it is for."""
-        return lines_by_node(self.commands, in_order=self.risk is not Risk.SAFE)
+        """Return the same lines in groups, each with its node."""
+        return lines_by_node(self._printed, in_order=self.risk is not Risk.SAFE)
+
+    @property
+    def blocks(self) -> tuple[Block, ...]:
+        """Return the commands in blocks that a person can paste whole."""
+        return blocks_of(self._printed, in_order=self.risk is not Risk.SAFE)
+
+    @property
+    def _printed(self) -> tuple[Command | str, ...]:
+        printed = tuple(each for each in self.commands if isinstance(each, Command | str))
+        if len(printed) < len(self.commands):
+            raise TypeError("the steps are not rendered yet: run the check with symphony_doctor.testing.judge")
+        return printed
 
 
 class Finding(Struct, frozen=True):

@@ -20,6 +20,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.model.action import (
+    PROCEDURE,
     Access,
     Action,
     ActionIO,
@@ -38,7 +39,6 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies import ledger
 from symphony_doctor.remedies.access import LIFETIME, RepairAccess, log_in
-from symphony_doctor.remedies.actions.procedure import PROCEDURE
 from symphony_doctor.remedies.connection import Connection
 from symphony_doctor.remedies.journal import Entry, Journal
 from symphony_doctor.remedies.lock import locked

@@ -6,21 +6,23 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.action import Action, Refusal, Step
+from symphony_doctor.model.action import PROCEDURE, Action, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import EDITOR, Command, Operation
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.container_files import is_in_container, why_unchangeable
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.plan import DeclinedStep, Plan, PlannedStep
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.steps import AnyStep, Edit
 from symphony_doctor.remedies.access import RepairAccess, missing_credentials
-from symphony_doctor.remedies.actions.procedure import PROCEDURE, is_procedure, parameters_of
+from symphony_doctor.remedies.actions.procedure import is_procedure, parameters_of
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Change, Room, preflight
 from symphony_doctor.safety.refusal import objection, operations
 from symphony_doctor.sources.remote.host import split_location
-from symphony_doctor.steps.container_files import is_in_container, why_unchangeable
-from symphony_doctor.steps.containers import container_obstacle
+from symphony_doctor.steps.earlier_commands import typed
+from symphony_doctor.steps.render import Renderer
 
 _RISKS = {Risk.SAFE: 0, Risk.DISRUPTIVE: 1, Risk.DESTRUCTIVE: 2}
 
@@ -148,8 +150,7 @@ def steps_of(
         if uncontrolled := [name for name in nodes.split(",") if name and name not in reach.shells]:
             return Refusal(_not_controlled(uncontrolled, reach))
     steps = tuple(_with_key(step, reach, cluster) for step in steps)
-    commands = () if remedy.action else remedy.commands
-    judged = [_with_cost(step, prediction, commands) for step in steps]
+    judged = [_with_cost(step, prediction, () if remedy.action else remedy.procedure) for step in steps]
     refused = next((each for each in judged if isinstance(each, Refusal)), None)
     return refused or tuple(each for each in judged if isinstance(each, Step))
 
@@ -186,15 +187,17 @@ def _unchangeable(step: Step, cluster: Cluster) -> str:
 
 def _not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
     """Return why a procedure cannot be executed in the containers of its nodes."""
-    for each in remedy.commands:
-        node = cluster.node(each.node or "") if isinstance(each, Command) else None
-        if isinstance(each, str) or node is None or not is_in_container(node):
+    renderer = Renderer(cluster)
+    for each in remedy.procedure:
+        node = cluster.node(each.node or "")
+        if node is None or not is_in_container(node):
             continue
         if not isinstance(node.pod, Seen):
             return f"the volumes of {node.name} are unknown: {node.pod.why}"
-        if each.arguments[:1] == (EDITOR,) and (reason := why_unchangeable(node.pod.value, each.arguments[-1])):
-            return reason
-    return container_obstacle(remedy.commands, cluster)
+        for file in each.files if isinstance(each, Edit) else ():
+            if reason := why_unchangeable(node.pod.value, renderer.path(node.name, file)):
+                return reason
+    return renderer.obstacle(remedy.procedure)
 
 
 def _not_controlled(names: list[str], reach: RepairAccess) -> str:
@@ -203,9 +206,9 @@ def _not_controlled(names: list[str], reach: RepairAccess) -> str:
     return f"the directory of {', '.join(sorted(names))} is missing. Use --node"
 
 
-def _with_cost(step: Step, prediction: Prediction, commands: Iterable[Command | str]) -> Step | Refusal:
+def _with_cost(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]) -> Step | Refusal:
     """Add the streams that a step concerns; refuse it where a report would not recommend it, in the same words."""
-    wanted = operations((*step.afterwards, *commands))
+    wanted = operations((*typed(step.afterwards), *procedure))
     if step.operation is not None:
         wanted[step.operation] = (*wanted.get(step.operation, ()), *step.targets)
     costs = []

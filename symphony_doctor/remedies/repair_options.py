@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from symphony_doctor.model.report import Report
 from symphony_doctor.sources.nats.credentials import Credentials
 
 DEFAULT_SERVICE: Final = "systemctl {action} symphony"
@@ -28,3 +29,10 @@ class RepairOptions(Struct, frozen=True):
     """commands that start and stop nodes, by node name; the empty name is the default"""
     saved: Path | None = None
     temporary_keys: bool = False
+    findings: frozenset[str] = frozenset()
+    """the IDs of the only findings of their checks to repair"""
+
+    def others(self, report: Report) -> frozenset[str]:
+        """Return the IDs of the findings that ``findings`` excludes."""
+        codes = {each.partition("-")[0] for each in self.findings}
+        return frozenset(each.id for each in report.findings if each.code in codes) - self.findings

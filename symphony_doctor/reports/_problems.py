@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import chain, islice
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.command import EXPORT_CREDENTIALS, IN_BACKGROUND, Command
+from symphony_doctor.model.blocks import Block, block_lines
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._words import listing, one_line, paragraphs, plural, shorten
@@ -20,23 +20,52 @@ _ALIKE: Final = 3
 _MOST_CASES: Final = 8
 _MOST_EVIDENCE: Final = 6
 _MOST_EVIDENCE_OF_MANY: Final = 3
-_MOST_COMMANDS: Final = 8
+_MOST_COMMANDS: Final = 5
+"""Commands and tasks of a remedy that the screen shows without -v."""
 
 
 class Repair(Struct, frozen=True):
-    """A remedy: ``caution`` is empty where nothing can go wrong. Command lines are to be shown as they are.
-
-    ``short`` has the commands by finding, without alternatives such as those for another service manager.
-    """
+    """A remedy for one or more findings. ``caution`` is empty where nothing can go wrong."""
 
     title: str
     caution: str
-    commands: tuple[str, ...]
-    short: tuple[tuple[str, ...], ...]
+    fix_commands: tuple[str, ...]
+    """the commands with which the doctor does it"""
+    by_hand: tuple[tuple[Block, ...], ...]
+    """the blocks of each finding"""
     is_first: bool
     """it is the first remedy of a finding; the others are for the case that it does not help"""
-    is_fixed: bool
-    """``--fix`` does the same, and its credentials are known"""
+
+    @property
+    def blocks(self) -> tuple[Block, ...]:
+        """Return the blocks of all findings. Single commands after the same sentence share it."""
+        found: list[Block] = []
+        previous: tuple[Block, ...] = ()
+        for blocks in self.by_hand:
+            if (
+                blocks
+                and _frame(blocks) == _frame(previous)
+                and all(len(each[-1].lines) == 1 for each in (blocks, previous))
+            ):
+                found[-1] = Block(found[-1].text, found[-1].lines + blocks[-1].lines)
+            else:
+                found += blocks
+            previous = blocks
+        return tuple(found)
+
+    @property
+    def length(self) -> int:
+        """Return the number of commands and tasks by hand."""
+        return sum(len(each.lines) or 1 for each in self.blocks)
+
+    @property
+    def is_long(self) -> bool:
+        """Return whether the way by hand is too long for the screen."""
+        return self.length > _MOST_COMMANDS
+
+
+def _frame(blocks: tuple[Block, ...]) -> tuple[Block | str, ...]:
+    return (*blocks[:-1], blocks[-1].text) if blocks else ()
 
 
 class Problem(Struct, frozen=True):
@@ -183,7 +212,7 @@ def _problem(
         evidence=shown,
         left_out=len(evidence) - len(shown),
         explained=explained,
-        repairs=_repairs([root.finding.remedies for root in roots]),
+        repairs=repairs_of([root.finding.remedies for root in roots]),
         roots=tuple(roots),
     )
 
@@ -200,45 +229,36 @@ def _foremost(evidence: tuple[EvidenceEntry, ...], concerned: set[str], most: in
     return tuple(evidence[index] for index in sorted(ranked[:most]))
 
 
-def _repairs(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
+def repairs_of(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
     """Return the remedies of some findings; those with one title become one with the commands of all."""
-    alike: dict[tuple[str, Risk], dict[tuple[str, ...], Remedy]] = {}
+    alike: dict[tuple[str, Risk], dict[Remedy, None]] = {}
     first: set[tuple[str, Risk]] = set()
     for remedies in every:
         first.update((remedy.title, remedy.risk) for remedy in remedies[:1])
         for remedy in remedies:
-            alike.setdefault((remedy.title, remedy.risk), {})[remedy.lines] = remedy
+            alike.setdefault((remedy.title, remedy.risk), {})[remedy] = None
     return tuple(
         Repair(
             title=one_line(title),
             caution="" if risk is Risk.SAFE else str(risk),
-            commands=tuple(chain.from_iterable(_commented_once(blocks))),
-            short=_commented_once(_without_alternatives(remedy).lines for remedy in blocks.values()),
+            fix_commands=tuple(dict.fromkeys(each.fix_command for each in remedies if each.fix_command)),
+            by_hand=tuple(dict.fromkeys(filter(None, map(by_hand, remedies)))),
             is_first=(title, risk) in first,
-            is_fixed=all(remedy.action for remedy in blocks.values())
-            and not any(EXPORT_CREDENTIALS in lines for lines in blocks),
         )
-        for (title, risk), blocks in alike.items()
+        for (title, risk), remedies in alike.items()
     )
 
 
-def _commented_once(blocks: Iterable[tuple[str, ...]]) -> tuple[tuple[str, ...], ...]:
-    """Leave out comments that are the last one before them, too: alike commands need them once."""
-    last, found = "", list[tuple[str, ...]]()
-    first = ""
-    for block in blocks:
-        lines = []
-        # the port forward of the first finding serves the others, too
-        is_forwarded = first.endswith(IN_BACKGROUND) and block[:1] == (first,)
-        first = first or "".join(block[:1])
-        for line in block[is_forwarded:]:
-            if not line.startswith("#"):
-                lines.append(line)
-            elif line != last:
-                lines.append(line)
-                last = line
-        found.append(tuple(lines))
-    return tuple(found)
+def by_hand(remedy: Remedy) -> tuple[Block, ...]:
+    """Return the blocks of a remedy, unless they only repeat its ``fix_command``."""
+    blocks = remedy.blocks
+    return () if blocks == (Block("", (remedy.fix_command,)),) else blocks
+
+
+def remedy_lines(remedy: Remedy) -> tuple[str, ...]:
+    """Return the command of the doctor and the way by hand as plain text."""
+    manual = tuple(block_lines(by_hand(remedy)))
+    return (remedy.fix_command, *(("Or by hand:", *manual) if manual else ())) if remedy.fix_command else manual
 
 
 def foremost(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
@@ -246,38 +266,24 @@ def foremost(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
 
     Only what is safe is left out, and never a part of what one finding needs.
     """
-    shown, lines, left = [], 0, 0
+    shown: list[Repair] = []
+    length, left = 0, 0
+    offered: set[str] = set()
     for repair in repairs:
         if repair.caution or not repair.is_first:
             shown.append(repair)
             continue
-        kept = []
-        for commands in repair.short:
-            if left or (lines and lines + len(commands) > _MOST_COMMANDS):
+        kept = replace(
+            repair, by_hand=(), fix_commands=tuple(each for each in repair.fix_commands if each not in offered)
+        )
+        offered.update(repair.fix_commands)
+        for blocks in repair.by_hand:
+            longer = replace(kept, by_hand=(*kept.by_hand, blocks))
+            if left or ((length or kept.by_hand) and length + longer.length > _MOST_COMMANDS):
                 left += 1
-                continue
-            kept.append(commands)
-            lines += len(commands)
-        if kept:
-            shown.append(replace(repair, short=tuple(kept)))
+            else:
+                kept = longer
+        length += kept.length
+        if kept.by_hand or kept.fix_commands or not (repair.by_hand or repair.fix_commands):
+            shown.append(kept)
     return tuple(shown), left
-
-
-_ALTERNATIVE: Final = "or "
-"""Beginning of the comment above commands that stand for others."""
-
-
-def _without_alternatives(remedy: Remedy) -> Remedy:
-    """Return a remedy with the first of the commands that stand for each other, without the comment above these."""
-    comments = [each.comment for each in remedy.commands if isinstance(each, Command)]
-    if not any(comment.startswith(_ALTERNATIVE) for comment in comments):
-        return remedy
-    first = {comments[at - 1] for at, comment in enumerate(comments) if at and comment.startswith(_ALTERNATIVE)}
-    return replace(
-        remedy,
-        commands=tuple(
-            replace(each, comment="") if isinstance(each, Command) and each.comment in first else each
-            for each in remedy.commands
-            if not isinstance(each, Command) or not each.comment.startswith(_ALTERNATIVE)
-        ),
-    )

@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.command import shell_line
-from symphony_doctor.model.finding import Severity, join_names
+from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import NodeState
 from symphony_doctor.model.reason import Reason, sentence
 from symphony_doctor.model.report import (
@@ -24,6 +24,7 @@ from symphony_doctor.model.report import (
     ReportedFinding,
     Status,
 )
+from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._coverage import access_words, counts
 from symphony_doctor.reports._problems import Problem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, one_line, plural

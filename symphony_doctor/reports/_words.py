@@ -10,6 +10,8 @@ from typing import Final
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.words import cut_middle, first_few
+from symphony_doctor.model.words import plural as plural  # noqa: PLC0414 - for the reports
 
 _UNITS: Final = ((86_400, "d"), (3600, "h"), (60, "min"))
 
@@ -65,11 +67,6 @@ def paragraphs(text: str) -> tuple[str, ...]:
     return tuple(filter(None, (one_line(line) for line in printable(text).split("\n"))))
 
 
-def plural(count: int, word: str) -> str:
-    """Return ``1 node``, ``2 nodes``."""
-    return f"{count} {word}" if count == 1 else f"{count} {word}s"
-
-
 def counted(count: int, severity: Severity) -> str:
     """Return ``2 critical``, ``1 error``, ``3 warnings``."""
     return f"{count} {severity.word}" if severity is Severity.CRITICAL else plural(count, severity.word)
@@ -83,10 +80,7 @@ def by_severity(severities: Iterable[Severity]) -> str:
 
 def listing(names: Iterable[str], most: int = 8) -> str:
     """Join names by commas; of many, the first few and how many more."""
-    every = [one_line(name) for name in names]
-    if len(every) > most:
-        return f"{', '.join(every[:most])} and {len(every) - most} more"
-    return ", ".join(every)
+    return first_few(map(one_line, names), most)
 
 
 def elsewhere_words(names: Iterable[str]) -> str:
@@ -101,12 +95,7 @@ def unplaced_words(replicas: int, unplaced: int) -> str:
 
 def shorten(name: str, most: int = _KEY_LENGTH) -> str:
     """Cut the middle out of a long name, as people compare keys: both ends are left."""
-    text = one_line(name)
-    if len(text) <= most:
-        return text
-    tail = min(4, (most - 1) // 2)
-    head = min(6, most - 1 - tail)
-    return f"{text[:head]}{ELLIPSIS}{text[len(text) - tail :]}"
+    return cut_middle(one_line(name), most)
 
 
 def shorten_path(where: str, most: int) -> str:

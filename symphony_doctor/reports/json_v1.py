@@ -185,6 +185,13 @@ class StepV1(Struct, frozen=True):
     commands: list[str]
 
 
+class BlockV1(Struct, frozen=True):
+    """A sentence for a person, and the lines to paste after it as a whole."""
+
+    text: str
+    lines: list[str]
+
+
 class RemedyV1(Struct, frozen=True):
     """A way to repair. ``steps`` are the same commands with the node that each is for."""
 
@@ -194,6 +201,8 @@ class RemedyV1(Struct, frozen=True):
     risk: Literal["safe", "disruptive", "destructive"]
     parameters: dict[str, str] = field(default_factory=dict)
     steps: list[StepV1] = []
+    blocks: list[BlockV1] = []
+    fix_command: str | None = None
 
 
 class FindingV1(Struct, frozen=True):
@@ -371,6 +380,8 @@ def _remedy(remedy: Remedy) -> RemedyV1:
         risk=remedy.risk.value,
         parameters={writable(name): writable(value) for name, value in remedy.parameters},
         steps=[StepV1(writable_or_none(node), writable_all(lines)) for node, lines in remedy.steps],
+        blocks=[BlockV1(writable(each.text), writable_all(each.lines)) for each in remedy.blocks],
+        fix_command=writable(remedy.fix_command) or None,
     )
 
 

@@ -9,6 +9,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
+from symphony_doctor.reports._problems import remedy_lines
 from symphony_doctor.reports._words import one_line
 
 _FORBIDDEN: Final = re.compile(r"[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -84,7 +85,7 @@ def _details(found: ReportedFinding) -> str:
     shown = [_text(line) for line in lines]
     for remedy in finding.remedies:
         shown.append(f"{_text(remedy.title)}:")
-        shown += [f"  {_kept(line)}" for line in remedy.lines]
+        shown += [f"  {_kept(line)}" for line in remedy_lines(remedy)]
     return "\n".join(shown)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
-from symphony_doctor.reports._problems import Problem, problems_of, related_words
+from symphony_doctor.reports._problems import Problem, problems_of, related_words, remedy_lines
 from symphony_doctor.reports._summary import footer, heading, made_by, mute_lines, one_line_verdict, verdict
 from symphony_doctor.reports._words import listing, one_line
 
@@ -38,7 +38,12 @@ def _problem(problem: Problem) -> Iterator[str]:
             yield f"| {' | '.join(map(_plain, (each.source, each.expected, each.actual, each.where)))} |"
     for repair in problem.repairs:
         caution = f" ({repair.caution})" if repair.caution else ""
-        yield from ("", f"{_plain(repair.title)}{_plain(caution)}:", "", *_code(repair.commands))
+        yield from ("", f"{_plain(repair.title)}{_plain(caution)}:")
+        if repair.fix_commands:
+            yield from ("", *_code(repair.fix_commands), *(("", "Or by hand:") if repair.by_hand else ()))
+        for block in repair.blocks:
+            yield from ("", _plain(block.text)) if block.text else ()
+            yield from ("", *_code(block.lines)) if block.lines else ()
     if problem.explained:
         yield from ("", f"Related findings: {_plain(related_words(problem.explained))}")
 
@@ -92,4 +97,4 @@ def _root(found: ReportedFinding) -> Iterator[str]:
     where = f" (on {listing(finding.nodes)})" if finding.nodes else ""
     yield f"{found.severity.word.upper()} {one_line(found.code)} {one_line(finding.title)}{where}"
     for remedy in finding.remedies[:1]:
-        yield from (f"  {line}" for line in remedy.lines)
+        yield from (f"  {line}" for line in remedy_lines(remedy))

@@ -6,16 +6,18 @@ from collections.abc import Callable, Iterable, Iterator
 
 from msgspec import Struct
 
-from symphony_doctor.model.command import Command, paste_lines
+from symphony_doctor.model.blocks import block_lines, blocks_of
+from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep
 from symphony_doctor.model.report import Report
+from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.reports._words import ascii_only, one_line, plural
 
 _MOST_DECLINED = 3
 
-ForServices = Callable[[Iterable[Command | str]], Iterable[Command | str]]
-"""Returns commands for the service manager of each node, where it is known."""
+Render = Callable[[Iterable[AnyStep | Command | str]], Iterable[Command]]
+"""Returns the commands of the steps that a repair leaves to a person."""
 
 
 class PlannedRestart(Struct, frozen=True):
@@ -29,7 +31,7 @@ class PlannedRestart(Struct, frozen=True):
     obstacle: str = ""
 
 
-def plan_text(plan: Plan, *, restarts: bool = False, for_services: ForServices = tuple) -> str:
+def plan_text(plan: Plan, *, render: Render, restarts: bool = False) -> str:
     """Return what is going to be done, where, at which risk and what it will look like; and what is not.
 
     With ``restarts`` the doctor does itself what follows the steps.
@@ -47,7 +49,7 @@ def plan_text(plan: Plan, *, restarts: bool = False, for_services: ForServices =
         same = shown.setdefault((planned.step.title, planned.step.changes), planned.id)
         text += _text(["", *_step(planned, same if same != planned.id else "")])
         if planned.step.afterwards and not restarts:
-            text += f"    then run these commands:\n{_commands(for_services(planned.step.afterwards), 8)}"
+            text += f"    then, by hand:\n{_commands(render(planned.step.afterwards), 8)}"
     if plan.declined:
         text += _text(["", "Not repaired:", *_declined(plan.declined)])
     return text
@@ -72,13 +74,13 @@ def outcome_text(outcome: Outcome) -> str:
     return _text([f"{planned.id} {outcome.verdict}: {one_line(planned.step.title)}", f"    {one_line(outcome.words)}"])
 
 
-def afterwards_text(outcomes: Iterable[Outcome], for_services: ForServices = tuple) -> str:
+def afterwards_text(outcomes: Iterable[Outcome], render: Render) -> str:
     """Return the commands that steps leave to people."""
     made = (each for each in outcomes if each.verdict.is_made)
-    left = dict.fromkeys(command for each in made for command in for_services(each.planned.step.afterwards))
+    left = dict.fromkeys(step for each in made for step in each.planned.step.afterwards)
     if not left:
         return ""
-    return f"Run these commands on one node at a time, and wait until it is up:\n{_commands(left, 4)}"
+    return f"To complete the repair:\n{_commands(render(left), 4)}"
 
 
 def left_text(report: Report, *, is_shown: bool = False) -> str:
@@ -98,7 +100,7 @@ def left_text(report: Report, *, is_shown: bool = False) -> str:
 
 def _commands(commands: Iterable[Command | str], indent: int) -> str:
     """Return commands as they are, also where they are not ASCII: another one would not work."""
-    return "".join(f"{' ' * indent}{line}\n" for line in paste_lines(commands, in_order=True, name_nodes=True))
+    return "".join(f"{' ' * indent}{line}\n" for line in block_lines(blocks_of(commands, in_order=True)))
 
 
 def _heading(planned: PlannedStep) -> str:

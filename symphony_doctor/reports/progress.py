@@ -8,8 +8,8 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.model.evidence import Evidence, Missing
-from symphony_doctor.model.finding import join_names
 from symphony_doctor.model.server import Route, Server
+from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._words import one_line, plural, shorten, shorten_path
 
 _LONGEST: Final = 24

@@ -5,19 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from symphony_doctor.reports._words import listing, one_line, plural, shorten
-from symphony_doctor.safety.prediction import Danger
-from symphony_doctor.safety.stopping import StoppedStream, Stopping
+from symphony_doctor.reports._words import listing, one_line, plural
+from symphony_doctor.safety.gate import Ground, objections
+from symphony_doctor.safety.stopping import Stopping
 
 _MOST: Final = 5
-
-_DANGERS: Final = {
-    Danger.UNASSIGNED: "The meta group does not know {streams} on {node}: the server deletes them after its next start",
-    Danger.EMPTY_MAJORITY: "{node} has no data and would outvote the only copy of {streams}",
-    Danger.LAST_COPY: "{node} has the only copy of {streams}",
-    Danger.SEPARATION: "{node} would leave the cluster at its next start, because its nats.config was changed",
-}
-_DANGER: Final = "The next start of {node} would delete {streams}"
 
 
 def stopping_lines(found: Stopping, size: int) -> Iterator[str]:
@@ -37,65 +29,15 @@ def stopping_lines(found: Stopping, size: int) -> Iterator[str]:
             yield "Keep all other nodes running until then."
         return
     yield f"{'Unknown' if found.is_safe else 'No'}: do not stop {names} now."
-    yield from reasons_against(found)
-
-
-def reasons_against(found: Stopping) -> Iterator[str]:
-    """Yield why nodes must not be stopped, with what to do before."""
-    if not found.keeps_quorum:
-        yield (
-            f"- Quorum: {plural(found.peers_left, 'node')} would remain up, {found.peers_needed} are needed. "
-            "All writes would stop. Start the nodes that are down first."
-        )
-    if found.lost:
-        yield "- Data that is only in memory would be lost:"
-        yield from _some([one_line(each.words) for each in found.lost])
-        yield "  Scale these to more replicas first, or back them up."
-    if found.unavailable:
-        yield f"- {plural(len(found.unavailable), 'stream')} would be unavailable:"
-        yield from _some([_stream_words(each) for each in found.unavailable])
-        yield "  Scale them to more replicas first, or wait until their replicas are in sync."
-    if found.stopped_consumers:
-        yield f"- {plural(len(found.stopped_consumers), 'consumer')} would deliver nothing:"
-        yield from _some(
-            [
-                f"{shorten(each.stream.name, 40)} > {shorten(each.name, 40)} ({plural(len(each.peers), 'replica')})"
-                for each in found.stopped_consumers
-            ]
-        )
-        yield "  Scale them to 3 replicas first: nats consumer edit STREAM CONSUMER --replicas 3"
-    if found.consumers:
-        yield (
-            f"- {plural(len(found.consumers), 'consumer')} could stop because a replica is already missing: "
-            f"{listing(found.consumers, _MOST)}"
-        )
-    for loss in found.dangers:
-        streams = plural(len(loss.streams), "stream")
-        text = _DANGERS.get(loss.danger, _DANGER).format(node=loss.node, streams=streams)
-        yield f"- {text}. `symphony-doctor run` shows the repair."
-    for node in found.unstartable:
-        yield f"- {node} could not start again with its present configuration. `symphony-doctor run` shows the repair."
-    for node in found.loading:
-        yield f"- {node} is still loading its streams. If you stop it, the next start begins again."
-    for node, why in found.unknown:
-        yield f"- Unknown{f' for {node}' if node else ''}: {why}"
-
-
-def _some(lines: list[str]) -> Iterator[str]:
-    yield from (f"    {each}" for each in lines[:_MOST])
-    if len(lines) > _MOST:
-        yield f"    and {len(lines) - _MOST} more"
-
-
-def _stream_words(stopped: StoppedStream) -> str:
-    stream = stopped.stream
-    notes = [plural(stream.config.num_replicas, "replica")]
-    notes += (f"{shorten(each.server)} is behind by {plural(each.messages, 'message')}" for each in stopped.behind)
-    if stream.config.mirror is not None:
-        notes.append("a mirror that keeps more than its origin")
-    return (
-        f"{shorten(stream.name, 40)} of account {shorten(stream.account_name or stream.account)} ({'; '.join(notes)})"
-    )
+    for each in objections(found):
+        if not each.items:
+            yield f"- {one_line(each.sentence)}{'' if each.ground is Ground.UNKNOWN else '.'}"
+            continue
+        yield f"- {each.text}:"
+        yield from (f"    {one_line(item)}" for item in each.items[:_MOST])
+        if len(each.items) > _MOST:
+            yield f"    and {len(each.items) - _MOST} more"
+        yield f"  {each.advice}."
 
 
 def stopping_document(found: Stopping) -> dict[str, Any]:
@@ -134,6 +76,8 @@ def stopping_document(found: Stopping) -> dict[str, Any]:
             for loss in found.dangers
         ],
         "unstartable": list(found.unstartable),
+        "refused_certificates": [node for node, _ in found.refused],
+        "volatile": list(found.volatile),
         "loading": list(found.loading),
         "unknown": [{"node": node or None, "reason": why} for node, why in found.unknown],
     }

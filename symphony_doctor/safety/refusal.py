@@ -5,24 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from symphony_doctor.model.command import Command, Discard, Operation
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.copies import Conflict, Cost
-from symphony_doctor.model.finding import join_names
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
+from symphony_doctor.model.steps import AnyStep
+from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
 
 _MOST_NAMED: Final = 3
 """Streams whose numbers a title shows."""
 
 
-def operations(commands: Iterable[Command | str]) -> dict[Operation, tuple[str, ...]]:
-    """Return what commands do to the data of which nodes, without those that earlier steps prepare."""
+def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
+    """Return what steps do to the data of which nodes, without those that earlier steps prepare."""
     found: dict[Operation, dict[str, None]] = {}
-    for command in commands:
-        if isinstance(command, Command) and command.operation is not None and not command.is_prepared:
-            name = command.target or command.node
-            if name is not None:
-                found.setdefault(command.operation, {})[name] = None
+    for step in steps:
+        if step.operation is not None and step.subject is not None and not step.is_prepared:
+            found.setdefault(step.operation, {})[step.subject] = None
     return {operation: tuple(names) for operation, names in found.items()}
 
 
@@ -66,11 +65,6 @@ def condition(operation: Operation, forecast: Forecast) -> str:
             "of a node with the data to it before the start."
         )
     return f"First make sure that no stream has its only copy on {names}."
-
-
-def discards(commands: Iterable[Command | str]) -> tuple[Discard, ...]:
-    """Return the copies of streams that commands give up."""
-    return tuple(each.discards for each in commands if isinstance(each, Command) and each.discards is not None)
 
 
 def copy_refusal(cost: Cost) -> str:

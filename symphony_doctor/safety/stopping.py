@@ -9,6 +9,7 @@ from msgspec import Struct
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.mirroring import Refill
@@ -17,6 +18,7 @@ from symphony_doctor.model.replica_sync import Group, Shortfall
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
+from symphony_doctor.safety.rejoining import route_certificate_doubt, route_certificate_flaw
 
 
 class StoppedStream(Struct, frozen=True):
@@ -60,6 +62,12 @@ class Stopping(Struct, frozen=True):
     """durable consumers that have no quorum without these nodes"""
     needs_second_sample: bool = False
     """replicas were behind in the only sample, as they are at any moment on a busy stream"""
+    refused: tuple[tuple[str, str], ...] = ()
+    """nodes whose certificate keeps them from opening their routes again, each with the reason"""
+    volatile: tuple[str, ...] = ()
+    """pods whose store is not known to be on a persistent volume"""
+    is_blind: bool = False
+    """the quorum would be lost only if nodes whose state is unknown are down"""
 
     @property
     def keeps_quorum(self) -> bool:
@@ -74,6 +82,8 @@ class Stopping(Struct, frozen=True):
             or self.consumers
             or self.dangers
             or self.unstartable
+            or self.refused
+            or self.volatile
             or self.loading
             or self.lost
             or self.stopped_consumers
@@ -100,10 +110,14 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     unknown += tuple((each.node, each.missing.why) for each in possible if each.node not in explained)
     if streams.doubtful:
         unknown += (("", f"whether the replicas of {streams.doubtful} streams are in sync. Use --samples 2"),)
+    running = [node for node in cluster.nodes if node.name in nodes and not node.is_down]
+    unknown += tuple((node.name, doubt) for node in running if (doubt := route_certificate_doubt(cluster, node)))
+    absent = [*quorum.removed, *(node for node in cluster.nodes if node.name in nodes or node.is_down)]
     return Stopping(
         nodes=nodes,
         peers_left=len(members.difference(nodes)),
         peers_needed=quorum.needed,
+        is_blind=len(members.difference(nodes)) < quorum.needed <= quorum.size - len(absent),
         unavailable=tuple(streams.unavailable),
         weakened=streams.weakened,
         mirrors=streams.mirrors,
@@ -111,9 +125,9 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
         dangers=tuple(each for each in risks if isinstance(each, Loss)),
         unknown=tuple(dict.fromkeys(unknown)),
         down=tuple(node.name for node in cluster.nodes if node.is_down and node.name in nodes),
-        unstartable=tuple(
-            node.name for node in cluster.nodes if node.is_up and node.name in nodes and cannot_start(node)
-        ),
+        unstartable=tuple(node.name for node in running if cannot_start(node)),
+        refused=tuple((node.name, flaw) for node in running if (flaw := route_certificate_flaw(cluster, node))),
+        volatile=tuple(node.name for node in running if loses_data(node)),
         loading=tuple(node.name for node in cluster.nodes if node.name in nodes and node.loading),
         lost=tuple(each for each in risks if isinstance(each, OnlyCopy)),
         stopped_consumers=tuple(each for each in holdings.consumers if each.peers & gone),

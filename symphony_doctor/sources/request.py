@@ -65,6 +65,8 @@ class Request(Struct, frozen=True):
     """make users from the seeds in symphony.config"""
     options: tuple[str, ...] = ()
     """the options of the command line that lead to the cluster, for the commands that a report suggests"""
+    repeated: tuple[str, ...] | None = None
+    """the same options with full paths; ``None`` if they name servers, whose addresses can contain passwords"""
     is_named: bool = False
     """these options name the nodes; they were not found on this machine"""
     earlier: Sample | None = None

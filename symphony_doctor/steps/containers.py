@@ -7,25 +7,25 @@ volumes gives access to the files meanwhile.
 
 from __future__ import annotations
 
-import posixpath
 import zlib
-from collections.abc import Iterable, Iterator
-from itertools import pairwise
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import EDITOR, Command, Operation, shell_line, without_sudo
+from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.command import Command
+from symphony_doctor.model.container_files import (
+    edit_command,
+    is_in_container,
+    keeps_name,
+    loses_data,
+    why_unchangeable,
+)
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, STOPPED, Pod
-from symphony_doctor.steps.container_files import edit_command, is_in_container, keeps_name, why_unchangeable
 
-_CHANGES: Final = frozenset({"mv", "cp", "mkdir", "tar", "chown"})
-_READS: Final = frozenset({"ls", "df", "du", "find", "grep", "cat", "awk", "tr", "nc", "ping"})
-_FILES: Final = ("symphony.config", "nats.config")
 _WAIT: Final = "--timeout=4m"
-_STARTS: Final = frozenset({Operation.START, Operation.RESTART, Operation.REPLACE})
 
 
 def pod_of(node: Node | None) -> Pod | None:
@@ -87,136 +87,84 @@ def _until(pod: Pod, state: str) -> tuple[str, ...]:
     return _kubectl(pod, "wait", f"pod/{pod.name}", f"--for=jsonpath={path}", _WAIT)
 
 
-def in_containers(commands: Iterable[Command | str], cluster: Cluster) -> tuple[Command | str, ...]:
-    """Return the commands of one remedy, with those for files running inside the containers.
+class Containers:
+    """The containers of a cluster in the course of one remedy: which are stopped, and which ports are forwarded.
 
-    If one step would lose files, an explanation replaces the whole remedy, because later steps rely on that step.
+    ``obstacle`` says why a step so far would lose files. All paths are full paths.
     """
-    translation = _Translation(cluster)
-    found = translation.of(commands)
-    return (Command((), comment=f"No commands: {translation.obstacle}"),) if translation.obstacle else found
 
-
-def container_obstacle(commands: Iterable[Command | str], cluster: Cluster) -> str:
-    """Return why the commands of a remedy are not safe in the containers of a cluster; empty if they are."""
-    translation = _Translation(cluster)
-    translation.of(commands)
-    return translation.obstacle
-
-
-class _Translation:
-    """One pass over a remedy, which tracks the stopped nodes and the forwarded ports."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self._nodes = {node.name: (node, pod) for node in cluster.nodes if (pod := pod_of(node)) is not None}
-        self._stopped = {name for name, (_, pod) in self._nodes.items() if pod.is_stopped}
-        self._forwarded: set[str] = set()
-        self._failing = {name for name, (_, pod) in self._nodes.items() if fails_to_start(pod)}
+    def __init__(self, pods: Mapping[str, tuple[Node, Pod]]) -> None:
+        self._nodes = {name: node for name, (node, _) in pods.items()}
+        self._pods: dict[str | None, Pod] = {name: pod for name, (_, pod) in pods.items()}
+        self._stopped = {name for name, pod in self._pods.items() if pod.is_stopped}
+        self._failing = {name for name, pod in self._pods.items() if fails_to_start(pod)}
+        self._forwarded: set[str | None] = set()
+        self._stopped_for_access: list[str] = []
         self.obstacle = ""
 
-    def of(self, commands: Iterable[Command | str]) -> tuple[Command | str, ...]:
-        found: list[Command | str] = []
-        stopped_here: list[str] = []
-        for command in commands:
-            if isinstance(command, Command) and command.node in self._failing and self._uses_volume(command):
-                stopped_here.append(command.node)
-                found += self._control(Command(("kubectl",), command.node, operation=Operation.STOP), command.node)
-            if isinstance(command, str) or not command.arguments or command.withheld or not self._nodes:
-                found.append(command)
-            else:
-                found += (each for inside in self._on_node(command) for each in self._with_forward(inside))
-        for name in stopped_here:
-            if name in self._stopped:
-                found += self._control(Command(("kubectl",), name, operation=Operation.START), name)
-        return tuple(found)
-
-    def _uses_volume(self, command: Command) -> bool:
-        """Return whether a command changes files on a volume of its node."""
-        name, words = command.node or "", without_sudo(command.arguments)
-        if command.withheld or not words or words[0] not in {EDITOR, *_CHANGES}:
-            return False
-        return any(_is_on_volume(self._nodes[name][1], self._path(name, each)) for each in words[1:])
-
-    def _on_node(self, command: Command) -> Iterable[Command]:
-        name, words = command.node or "", without_sudo(command.arguments)
-        if name not in self._nodes or not words:
-            return (command,)
-        if command.operation is Operation.STOP or command.operation in _STARTS:
-            return self._control(command, name)
-        if words[0] == EDITOR:
-            return (command, *(Command(self._edit(name, file), name, comment=command.comment) for file in words[1:]))
-        if command.configuration_of in self._nodes:
-            return (self._copy_configuration(command, name, command.configuration_of),)
-        if command.input is not None and words[0] in _READS:
-            script = f"{shell_line(*words)} < {shell_line(self._path(name, command.input))}"
-            return (replace(command, arguments=self._run(name, ("sh", "-c", script)), input=None),)
-        # a filter such as grep runs where the command is pasted
-        pipe = self._program(name, command.pipe, "-i") if words[0] == "tar" else command.pipe
-        return (replace(command, arguments=self._program(name, command.arguments), pipe=pipe),)
-
-    def _control(self, command: Command, name: str) -> Iterable[Command]:
-        """Choose how a pod stops or starts; the commands of other service managers stay."""
-        pod, was_stopped, stops = self._nodes[name][1], name in self._stopped, command.operation is Operation.STOP
-        (self._stopped.add if stops else self._stopped.discard)(name)
+    def control(self, name: str | None, action: str) -> tuple[Command, ...] | None:
+        """Record a start, a stop or a restart, and return its commands if the node is a pod of Kubernetes."""
+        if name is None or (pod := self._pods.get(name)) is None:
+            return None
+        was_stopped = name in self._stopped
+        (self._stopped.add if action == "stop" else self._stopped.discard)(name)
         self._forwarded.discard(name)
         self._failing.discard(name)
-        if command.arguments[0] != "kubectl":
-            return (command,)
-        if stops and not pod.files_manifest:
-            self.obstacle = f"pod {pod.name} has no persistent volume that a second pod can mount"
-        if stops and was_stopped:
+        if not pod.namespace:
+            return None
+        if action == "stop":
+            if not pod.files_manifest:
+                self.obstacle = f"pod {pod.name} has no persistent volume that a second pod can mount"
+            return () if was_stopped else _stop_by_hand(pod)
+        if was_stopped:
+            return start_pod(pod)
+        if keeps_name(pod) and loses_data(self._nodes[name]):
+            why = "its data is not known to be on a persistent volume, and would be lost"
+            return (replace(restart_pod(pod)[0], withheld=why),)
+        return restart_pod(pod)
+
+    def reach(self, name: str | None, paths: Iterable[str]) -> tuple[Command, ...]:
+        """Return the commands that give access to the volumes of a pod that keeps failing, if a path is on one."""
+        if (
+            name is None
+            or name not in self._failing
+            or not any(_is_on_volume(self._pods[name], each) for each in paths)
+        ):
             return ()
-        steps = _stop_by_hand(pod) if stops else start_pod(pod) if was_stopped else restart_pod(pod)
-        return (replace(command, arguments=each.arguments, then=each.then) for each in steps)
+        self._stopped_for_access.append(name)
+        return tuple(replace(each, node=name) for each in self.control(name, "stop") or ())
 
-    def _edit(self, name: str, file: str) -> tuple[str, ...]:
-        pod, path = self._nodes[name][1], self._path(name, file)
-        if name in self._stopped and _is_on_volume(pod, path):
-            return self._run(name, ("vi", path), "-it")
-        return edit_command(pod, path)
+    def finish(self) -> Iterator[Command]:
+        """Yield the commands that start the pods which ``reach`` has stopped, unless a step did."""
+        for name in self._stopped_for_access:
+            commands = self.control(name, "start") if name in self._stopped else None
+            yield from (replace(each, node=name, is_here=True) for each in commands or ())
 
-    def _copy_configuration(self, command: Command, name: str, source: str) -> Command:
-        for file in _FILES:
-            self.obstacle = self.obstacle or why_unchangeable(self._nodes[name][1], self._path(name, file))
-        return replace(
-            command,
-            arguments=self._run(source, ("tar", "-C", self._path(source, "."), "-ch", *_FILES)),
-            pipe=self._run(name, ("tar", "-C", self._path(name, "."), "-x"), "-i"),
-        )
+    def before_change(self, name: str | None, paths: Sequence[str]) -> tuple[Command, ...]:
+        """Do as ``reach``, and record a loss: ``mv`` copies files out of a volume, and then deletes them there."""
+        commands, pod = self.reach(name, paths), self._pods.get(name)
+        outside = [each for each in paths if pod is not None and not _is_on_volume(pod, each)]
+        if pod is not None and outside and (len(outside) < len(paths) or name in self._stopped):
+            loss = f"{outside[0]} in {pod.name} is not on a persistent volume, so files there would be lost"
+            self.obstacle = self.obstacle or loss
+        return commands
 
-    def _path(self, name: str, path: str) -> str:
-        return posixpath.normpath(posixpath.join(self._nodes[name][0].host_directory or "/", path))
+    def require_changeable(self, name: str | None, paths: Iterable[str]) -> None:
+        """Record that a change of some files would be impossible, or would not last."""
+        for path in paths:
+            self.obstacle = self.obstacle or why_unchangeable(self._pods[name], path)
 
-    def _program(self, name: str, arguments: tuple[str, ...], *options: str) -> tuple[str, ...]:
-        words = without_sudo(arguments)
-        if words[:1] == ("ssh",) and words[2:] and words[1] in self._nodes:
-            name, words = words[1], without_sudo(words[2:])
-        if not words or words[0] not in _CHANGES | _READS:
-            return arguments
-        # relative paths start at the node's directory, which is not where a container runs programs
-        has_paths = words[0] in {"mv", "cp", "mkdir", "chown", "ls", "df"}
-        absolute = (
-            self._path(name, each)
-            if (has_paths and each[:1] not in "-/") or before == "-C" or each in {*_FILES, "accounts"}
-            else each
-            for before, each in pairwise(words)
-        )
-        words = (words[0], *absolute)
-        if words[0] in _CHANGES:
-            self.obstacle = self.obstacle or self._loss(name, words)
-        return self._run(name, words, *options)
+    def editors(self, name: str | None, paths: Iterable[str]) -> Iterator[tuple[str, ...]]:
+        """Yield the commands with which a person edits files of a container."""
+        for path in paths if name in self._pods else ():
+            is_mounted = name in self._stopped and _is_on_volume(self._pods[name], path)
+            yield self.inside(name, ("vi", path), "-it") if is_mounted else edit_command(self._pods[name], path)
 
-    def _loss(self, name: str, words: tuple[str, ...]) -> str:
-        """Return why a change loses files: ``mv`` copies them out of a volume, and then deletes them there."""
-        pod = self._nodes[name][1]
-        paths = [posixpath.normpath(each) for each in words[1:] if each.startswith("/")]
-        outside = [each for each in paths if not _is_on_volume(pod, each)]
-        if words[0] == "chown" or not outside or (outside == paths and name not in self._stopped):
-            return ""
-        return f"{outside[0]} in {pod.name} is not on a persistent volume, so files there would be lost"
-
-    def _run(self, name: str, words: tuple[str, ...], *options: str) -> tuple[str, ...]:
-        pod, is_stopped = self._nodes[name][1], name in self._stopped
+    def inside(self, name: str | None, words: tuple[str, ...], *options: str) -> tuple[str, ...]:
+        """Return the command that runs a program with the files of a container; nothing for another node."""
+        pod, is_stopped = self._pods.get(name), name in self._stopped
+        if pod is None:
+            return ()
         if pod.namespace:
             target = (pod.files_name,) if is_stopped else (pod.name, "-c", pod.container)
             return _kubectl(pod, "exec", *options, *target, "--", *words)
@@ -226,26 +174,19 @@ class _Translation:
         same = ("--network=none", f"--volumes-from={pod.name}", *user, f"--entrypoint={words[0]}")
         return ("docker", "run", "--rm", *options, *same, pod.image, *words[1:])
 
-    def _with_forward(self, command: Command) -> Iterator[Command]:
-        """Let the nats command line reach a pod: its address exists only inside Kubernetes."""
-        for name, (node, pod) in self._nodes.items():
-            programs = [each for each in (command.arguments, command.pipe) if each[:1] == ("nats",)]
-            if not pod.namespace or not node.client_url or not any(node.client_url in each for each in programs):
+    def forward(self, server: str) -> tuple[str, tuple[Command, ...]]:
+        """Return the address of a server for the nats command line, and the port forward that a pod needs first."""
+        for name, node in self._nodes.items():
+            pod = self._pods[name]
+            if not pod.namespace or node.client_url != server:
                 continue
             # a forward that is left from an earlier remedy then leads to the same pod
-            port = (
-                20_000 + zlib.crc32(f"{pod.namespace}/{pod.name}/{node.client_url}".encode(errors="replace")) % 10_000
-            )
-            if name not in self._forwarded:
-                self._forwarded.add(name)
-                words = _kubectl(pod, "port-forward", f"pod/{pod.name}", f"{port}:{node.client_url.rpartition(':')[2]}")
-                yield Command(words, command.node, comment=command.comment, in_background=True)
-            arguments, pipe = (
-                tuple(f"localhost:{port}" if word == node.client_url else word for word in each)
-                for each in (command.arguments, command.pipe)
-            )
-            command = replace(command, arguments=arguments, pipe=pipe)
-        yield command
+            port = 20_000 + zlib.crc32(f"{pod.namespace}/{pod.name}/{server}".encode(errors="replace")) % 10_000
+            words = _kubectl(pod, "port-forward", f"pod/{pod.name}", f"{port}:{server.rpartition(':')[2]}")
+            commands = () if name in self._forwarded else (Command(words, in_background=True),)
+            self._forwarded.add(name)
+            return f"localhost:{port}", commands
+        return server, ()
 
 
 def _is_on_volume(pod: Pod, path: str) -> bool:

@@ -6,14 +6,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.command import EDITOR, WAIT_HEALTHY, Command, Operation
-from symphony_doctor.model.finding import Remedy, Risk, join_names
+from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.steps import AnyStep, Edit, Goal, OkToStop, Restart, Wait
+from symphony_doctor.model.words import join_names
 
 _LATER: Final = "The last change below includes the restart"
 
-_Restarts = dict[str | None, dict[tuple[str, ...], Command]]
-"""Commands that restart each node, by their arguments."""
+_Restarts = dict[str | None, tuple[AnyStep, ...]]
+"""The restart of each node, after its gate."""
 
 
 def share_restart(report: Report) -> Report:
@@ -31,11 +32,7 @@ def share_restart(report: Report) -> Report:
         return report
     restarts: _Restarts = {}
     for remedy in shared.values():
-        for command in _commands(remedy, Operation.RESTART):
-            of_node = restarts.setdefault(command.node, {})
-            # one with a comment has an alternative for another service manager beside it
-            if command.comment or command.arguments not in of_node:
-                of_node[command.arguments] = command
+        restarts |= _restarts(remedy)
     last = next(reversed(shared))
 
     def changed(found: ReportedFinding) -> ReportedFinding:
@@ -48,49 +45,38 @@ def share_restart(report: Report) -> Report:
 
 
 def _is_edit_and_restart(remedy: Remedy) -> bool:
-    return any(isinstance(each, Command) and each.operation is Operation.RESTART for each in remedy.commands) and all(
-        isinstance(each, Command)
-        and (
-            each.operation is Operation.RESTART
-            or each.arguments[:1] == (EDITOR,)
-            or each.arguments == WAIT_HEALTHY.arguments
-        )
-        for each in remedy.commands
+    return bool(_restarts(remedy)) and all(
+        isinstance(each, Edit | Restart)
+        or (isinstance(each, OkToStop) and not each.refusal)
+        or (isinstance(each, Wait) and each.codes == Goal.HEALTHY.value)
+        for each in remedy.procedure
     )
 
 
-def _commands(remedy: Remedy, operation: Operation | None) -> list[Command]:
-    """Return the commands of an operation; without one the edits."""
-    return [
-        each
-        for each in remedy.commands
-        if isinstance(each, Command)
-        and each.operation is operation
-        and (operation is not None or each.arguments[:1] == (EDITOR,))
-    ]
+def _restarts(remedy: Remedy) -> _Restarts:
+    gates = {each.nodes[-1]: (each,) for each in remedy.procedure if isinstance(each, OkToStop)}
+    return {
+        each.node: (*gates.get(each.node or "", ()), each) for each in remedy.procedure if isinstance(each, Restart)
+    }
+
+
+def _edits(remedy: Remedy) -> tuple[AnyStep, ...]:
+    return tuple(each for each in remedy.procedure if isinstance(each, Edit))
 
 
 def _without(remedy: Remedy) -> Remedy:
-    return replace(
-        remedy,
-        title=f"{remedy.without_restart or remedy.title}. {_LATER}",
-        commands=tuple(_commands(remedy, None)),
-        risk=Risk.SAFE,
-    )
+    title = f"{remedy.without_restart or remedy.title}. {_LATER}"
+    return replace(remedy, title=title, procedure=_edits(remedy), risk=Risk.SAFE)
 
 
 def _with_all(remedy: Remedy, restarts: _Restarts) -> Remedy:
     where = join_names(node for node in restarts if node is not None)
     order = ", one node at a time" if len(restarts) > 1 else ""
-    commands = _commands(remedy, None)
-    for node, every in restarts.items():
-        if node != next(iter(restarts)):
-            commands.append(WAIT_HEALTHY)
-        commands += every.values()
+    in_turn = [step for steps in restarts.values() for step in (Wait(), *steps)][1:]
     if remedy.without_restart:
         title = f"{remedy.without_restart}. Then restart Symphony on {where}{order}"
-    elif {each.node for each in _commands(remedy, Operation.RESTART)} == restarts.keys():
+    elif _restarts(remedy).keys() == restarts.keys():
         title = remedy.title
     else:  # its own reason is not that of the other nodes
         title = f"Restart Symphony on {where}{order}. This also completes the changes above"
-    return replace(remedy, title=title, commands=tuple(commands))
+    return replace(remedy, title=title, procedure=(*_edits(remedy), *in_turn))

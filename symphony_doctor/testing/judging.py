@@ -15,6 +15,8 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
 from symphony_doctor.model.evidence import Evidence, Missing, State
 from symphony_doctor.model.report import Status
+from symphony_doctor.steps.earlier_commands import with_procedure
+from symphony_doctor.steps.render import Renderer
 
 TAKEN = Missing(State.TIMED_OUT, "taken away by a test")
 
@@ -35,7 +37,7 @@ def judge(code: str, cluster: Cluster, checks: Iterable[Check] | None = None) ->
             outcome = run([rule], cluster)[0]
             if outcome.result.status is Status.CRASHED:
                 raise AssertionError(f"{code} crashed: {outcome.result.reason}")
-            return outcome
+            return _rendered(outcome, Renderer(cluster))
     raise LookupError(f"no rule has the code {code}")
 
 
@@ -44,11 +46,18 @@ def judge_all(cluster: Cluster) -> dict[str, Outcome]:
 
     Raises ``AssertionError`` where a rule crashes.
     """
-    outcomes = {each.result.code: each for each in run(installed_checks(), cluster)}
+    renderer = Renderer(cluster)
+    outcomes = {each.result.code: _rendered(each, renderer) for each in run(installed_checks(), cluster)}
     crashed = [code for code, each in outcomes.items() if each.result.status is Status.CRASHED]
     if crashed:
         raise AssertionError(f"{', '.join(crashed)} crashed: {outcomes[crashed[0]].result.reason}")
     return outcomes
+
+
+def _rendered(outcome: Outcome, renderer: Renderer) -> Outcome:
+    typed = (replace(each, remedies=tuple(map(with_procedure, each.remedies))) for each in outcome.findings)
+    findings = (replace(each, remedies=renderer.remedies(each)) for each in typed)
+    return replace(outcome, findings=tuple(findings))
 
 
 def changed(cluster: Cluster, node: str, **evidence: Evidence[object]) -> Cluster:

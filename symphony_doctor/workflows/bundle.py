@@ -57,8 +57,6 @@ from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.addressing import with_services
-from symphony_doctor.workflows.diagnose import printed
 from symphony_doctor.workflows.gather import cluster_of, gather
 from symphony_doctor.workflows.next_command import credentials_command
 from symphony_doctor.workflows.rules import load_rules, not_loaded
@@ -73,7 +71,7 @@ def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> tuple[
     # mutes are for who sees them every day: support is told of everything
     told = replace(judging, mutes=())
     report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=told)
-    report, _ = known.clean_value(with_services(printed(report, cluster), cluster, {}))
+    report, _ = known.clean_value(report)
     return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=1)
 
 

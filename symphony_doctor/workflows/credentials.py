@@ -29,7 +29,7 @@ from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.system_key import SystemKey
 from symphony_doctor.reports._words import listing, plural
-from symphony_doctor.reports.stopping import reasons_against
+from symphony_doctor.safety.gate import Gate, Ground
 from symphony_doctor.safety.stopping import Stopping, stopping
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
@@ -38,7 +38,7 @@ from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.reach import reach_of, shells_of
 from symphony_doctor.workflows.repair import cluster_title
-from symphony_doctor.workflows.restart import caught_up, obstacle
+from symphony_doctor.workflows.restart import caught_up
 from symphony_doctor.workflows.rules import load_rules
 
 _STARTS_WITHIN: Final = 180.0
@@ -159,13 +159,13 @@ class SignerSearch(Struct, frozen=True):
 def _obstacle(cluster: Cluster, name: str) -> str:
     """Return why the node must not restart. What only the system account can see is a cost in the plan instead."""
     node = cluster.node(name)
-    if node is None or not node.is_up or cluster.size == 1:
-        return obstacle(cluster, name, Operation.START)
-    found = stopping(cluster, (name,), is_preview=True)
+    serves = node is not None and node.is_up and cluster.size > 1
+    objections = Gate(cluster, is_preview=True).objections((name,), Operation.RESTART if serves else Operation.START)
     # a stream or a consumer with one replica is away for seconds, and cannot be scaled without credentials
-    harmed = tuple(each for each in found.unavailable if each.stream.config.num_replicas > 1)
-    reasons = reasons_against(replace(found, unavailable=harmed, stopped_consumers=(), unknown=()))
-    return " ".join(each.strip().removeprefix("- ") for each in reasons)
+    accepted = {Ground.SINGLE_COPY, Ground.UNKNOWN} if serves else set()
+    if serves and not stopping(cluster, (name,)).keeps_quorum:
+        accepted.remove(Ground.UNKNOWN)
+    return " ".join(f"{each.sentence}." for each in objections if each.ground not in accepted)
 
 
 def _plan(key: SystemKey, shell: NodeShell | None) -> Iterator[str]:

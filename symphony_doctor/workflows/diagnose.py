@@ -18,7 +18,6 @@ from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.stop_warnings import with_stop_warnings
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
@@ -34,8 +33,7 @@ from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.addressing import Access, with_access, with_files, with_own_credentials, with_services
-from symphony_doctor.steps.shared_restart import share_restart
+from symphony_doctor.steps.surroundings import Access, Surroundings
 from symphony_doctor.workflows.gather import observe, observe_or_stop, pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, next_command
 
@@ -70,15 +68,14 @@ async def diagnose_cluster(
 
 
 def for_people(report: Report, cluster: Cluster, request: Request) -> Report:
-    """Return the report with the command that sees more, and remedies for the service managers that were found.
-
-    Repairs do not use these: they control a node by its --service, and make their own users.
-    """
+    """Return the report with the command that sees more, and with the commands of `fix` that repair its findings."""
     report = replace(report, next_command=next_command(report, cluster, request))
-    if not report.findings:
+    if request.bundles or not any(each.finding.remedies for each in report.roots):
         return report
-    report = with_services(report, cluster, services_in(cluster, request))
-    return with_own_credentials(report, credentials_command(cluster, request)) if request.network else report
+    from symphony_doctor.workflows.fix_offers import with_fix_commands
+
+    services = services_in(cluster, request)
+    return with_fix_commands(report, cluster, request, options_of(request, cluster), services)
 
 
 def services_in(cluster: Cluster, request: Request) -> dict[str, str]:
@@ -123,20 +120,35 @@ async def diagnose_with_snapshot(
             return replace(report, is_interrupted=True), cluster
 
 
-def printed(report: Report, cluster: Cluster, here: str = "") -> Report:
-    """Return the report as it is printed: restarts shared, and instructions to edit with paths, lines and values.
-
-    ``here`` is the directory that relative paths of nodes start at. In a bundle they stay relative.
-    """
-    return with_stop_warnings(with_files(share_restart(report), cluster, here), cluster)
-
-
 def judge(request: Request, rules: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:
-    """Run checks on a snapshot, and complete the commands of their remedies."""
+    """Run checks on a snapshot, and return the report with commands for the doctor's machine."""
+    surroundings = surroundings_of(request, cluster)
     with checking_notice(cluster):
-        report = diagnose(rules, cluster, problems=problems, judging=request.judging)
-    report = printed(report, cluster, "" if request.bundles else str(Path.cwd()))
-    return with_access(report, cluster, access_of(request, cluster)) if request.network else report
+        return diagnose(rules, cluster, problems=problems, judging=request.judging, surroundings=surroundings)
+
+
+def surroundings_of(request: Request, cluster: Cluster) -> Surroundings:
+    """Return what printed commands depend on. The paths in a bundle stay relative."""
+    return Surroundings(
+        here="" if request.bundles else str(Path.cwd()),
+        services=services_in(cluster, request),
+        access=access_of(request, cluster) if request.network else None,
+        options=options_of(request, cluster),
+    )
+
+
+def options_of(request: Request, cluster: Cluster) -> tuple[str, ...]:
+    """Return the options with which another command reaches the same cluster, from any directory."""
+    if request.repeated is not None:
+        return request.repeated
+    nodes = [word for node in request.directories for word in ("--node", _place(node))]
+    if not request.network:
+        return tuple(nodes)
+    # the first server may be down while nodes restart
+    urls = ",".join(node.client_url for node in cluster.nodes if node.client_url)
+    access = access_of(request, cluster)
+    servers = ("--server", urls or access.server) if urls or access.server else ()
+    return (*(nodes or servers), *access.tls, *access.credentials)
 
 
 def access_of(request: Request, cluster: Cluster) -> Access:
@@ -152,8 +164,8 @@ def access_of(request: Request, cluster: Cluster) -> Access:
     creds, nkey = (system.creds_file, system.nkey_file) if system is not None else (None, None)
     given = by_account(filter(None, (who, *request.further_credentials, *request.repair_credentials)))
     return Access(
-        server=("--server", request.servers[0].text) if request.servers else (),
-        nodes=tuple(word for node in request.directories for word in ("--node", _place(node))),
+        server=request.servers[0].text if request.servers else "",
+        make_credentials=credentials_command(cluster, request),
         tls=tuple(word for name, path in options if path is not None for word in (name, str(path.absolute()))),
         credentials=("--creds", str(creds.absolute())) if creds else ("--nkey", str(nkey.absolute())) if nkey else (),
         accounts={

@@ -23,18 +23,18 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
-    Command,
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
+    NodePath,
     Remedy,
     Severity,
     Subject,
     check,
     known,
-    path_argument,
 )
 $version
 
@@ -57,7 +57,7 @@ def $function(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node, seen in configs.items():
         for setting in seen.value.settings:
             if setting.key == "debug" and setting.shown == "true":
-                show = Command(("grep", "-n", "debug", path_argument(seen.value.path)), node)
+                show = Inspect(("grep", "-n", "debug", NodePath(seen.value.path)), node=node)
                 yield Finding(
                     title=f"{node} writes debug messages",
                     detail="Debug messages fill the disk and hide other messages.",

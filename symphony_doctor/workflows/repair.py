@@ -6,7 +6,7 @@ import asyncio
 import secrets
 import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import groupby
 from pathlib import Path
@@ -16,8 +16,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.console.prompts import confirm, confirm_plan
+from symphony_doctor.engine.gating import Gating
 from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import Provider
+from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.formats.secrets.document_texts import Form
@@ -26,9 +27,11 @@ from symphony_doctor.join.site import JoinAccess
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, Verdict
 from symphony_doctor.model.report import Report
+from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.remedies import system_key
 from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undone, endpoints_of, locked_for
@@ -43,13 +46,15 @@ from symphony_doctor.remedies.saved_report import limit_to_saved, read_saved
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text, plan_text, restarts_text
+from symphony_doctor.safety.gate import Ground
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.kubernetes.discovery import with_containers
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.addressing import for_services
-from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge, services_in
+from symphony_doctor.steps.earlier_commands import typed
+from symphony_doctor.steps.render import Renderer
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge, surroundings_of
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
 from symphony_doctor.workflows.reach import reach_of, shells_of, system_user
@@ -63,9 +68,6 @@ class NotUndone(DoctorError):  # noqa: N818 - named by what it is
     exit_code = 1
 
 
-BUILTIN = Provider("symphony_doctor.remedies.actions", "symphony-doctor")
-
-
 class RepairSetting(Struct, frozen=True):
     """Context of a repair: the request, all checks, and the secrets of the run."""
 
@@ -77,7 +79,7 @@ class RepairSetting(Struct, frozen=True):
 
 def all_actions(providers: Iterable[Provider], notify: Callable[[str], None]) -> dict[str, Action]:
     """Load the actions, and say which cannot be."""
-    loaded = load_actions([BUILTIN, *providers])
+    loaded = load_actions([BUILT_IN_ACTIONS, *providers])
     for broken in loaded.broken:
         notify(f"not loaded: {broken.origin}: {broken.error}")
     return loaded.actions
@@ -313,7 +315,7 @@ async def _restart(
         lambda question: repair_options.yes or (sys.stdin.isatty() and confirm(question)),
         lambda text: print_message(text, setting.known, notify),
         in_vain,
-        {each.code for each in setting.rules} - {each.code for each in chosen},
+        {each.code for each in setting.rules} - {each.code for each in chosen} | repair_options.others(seen[0]),
     )
 
 
@@ -346,9 +348,8 @@ async def repair(
     if tried:
         steps = tuple(each for each in plan.steps if (each.finding, each.step.action) not in tried)
         plan = replace(plan, steps=steps)
-    services = services_in(seen.cluster, setting.request)
-    commands_of = partial(for_services, cluster=seen.cluster, services=services)
-    shown = plan_text(plan, restarts=repair_options.restart, for_services=commands_of)
+    commands_of = _printer(seen.cluster, setting.request)
+    shown = plan_text(plan, restarts=repair_options.restart, render=commands_of)
     if plan.steps or told is None or shown not in told:
         print_message(shown, setting.known, notify)
     if told is not None:
@@ -374,10 +375,32 @@ async def repair(
     return outcomes
 
 
+def _printer(cluster: Cluster, request: Request) -> Callable[[Iterable[AnyStep | Command | str]], list[Command]]:
+    """Return a function that prints the steps which a repair leaves to a person, behind the gate."""
+    gating, renderer = Gating(cluster), Renderer(cluster, surroundings_of(request, cluster))
+
+    def commands(left: Iterable[AnyStep | Command | str]) -> list[Command]:
+        # the repair has just written the configuration
+        steps = gating.steps(_in_turn(typed(left)), {Ground.CONFIGURATION})
+        refusals = (each.refusal for each in steps if isinstance(each, OkToStop) and each.refusal)
+        return [*renderer.commands(steps), *(Command((), comment=each) for each in refusals)]
+
+    return commands
+
+
+def _in_turn(steps: Sequence[AnyStep]) -> Iterator[AnyStep]:
+    for at, step in enumerate(steps):
+        if at and step.operation is not None and steps[at - 1].operation is not None:
+            yield Wait()
+        yield step
+
+
 def _plan(repair_options: RepairOptions, seen: Diagnosis, actions: dict[str, Action], reach: RepairAccess) -> Plan:
     report, further = seen.report, tuple[DeclinedStep, ...]()
     if repair_options.saved is not None:
         report, further = limit_to_saved(report, read_saved(repair_options.saved))
+    others = repair_options.others(report)
+    report = replace(report, findings=tuple(each for each in report.findings if each.id not in others))
     name = secrets.token_hex(3)
     plan = make_plan(name, report, seen.cluster, actions.values(), reach, extra=extra_parameters(repair_options))
     return replace(plan, declined=(*plan.declined, *further))

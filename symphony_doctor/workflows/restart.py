@@ -5,28 +5,23 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from itertools import takewhile
 from typing import Final
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Command, Operation, without_sudo
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
-from symphony_doctor.model.quorum import absent_members
 from symphony_doctor.model.report import Report
+from symphony_doctor.model.steps import AnyStep, Goal, OkToStop, Wait
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import ELECTION
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.plan import PlannedRestart
-from symphony_doctor.reports.stopping import reasons_against
-from symphony_doctor.safety.only_copies import lost_with
-from symphony_doctor.safety.prediction import Prediction
-from symphony_doctor.safety.refusal import danger_words
-from symphony_doctor.safety.stopping import stopping
-from symphony_doctor.steps.container_files import loses_data
+from symphony_doctor.safety.gate import Gate
+from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.workflows.second_sample import sampled_again
 
 Look = Callable[[], Awaitable[tuple[Report, Cluster]]]
@@ -38,15 +33,10 @@ _WITHIN: Final = 180.0
 _CATCH_UP: Final = 60.0
 """Seconds for which a restart waits for replicas on the other nodes that are behind."""
 
-_HEALTH: Final = ("QU", "SV004", "JS003", "JS004", "JS006")
+_HEALTH: Final = frozenset(Goal.CURRENT.value.split(","))
 """Checks that must find nothing new before the next node is restarted."""
 
 _ELECTIONS: Final = frozenset({Reason.STREAM_LEADER_CHANGED, Reason.META_LEADER_CHANGED})
-
-_LOOKS: Final = frozenset(
-    {"symphony-doctor", "journalctl", "docker", "ls", "df", "du", "findmnt", "stat", "dmesg", "nc", "grep", "cat"}
-)
-"""Programs of remedies that change nothing. Those of Docker Compose stand for the ones of systemd."""
 
 
 def due(
@@ -58,65 +48,42 @@ def due(
     """Return the nodes that a start or restart repairs, those to be started first.
 
     These are the nodes of root findings whose first remedy is nothing else, and of files that a repair has written.
-    ``in_vain`` are findings that a restart of a node did not repair. The checks with the codes in ``ignored``
+    ``in_vain`` are findings that a restart of a node did not repair. The checks and findings in ``ignored``
     cause no restart.
     """
     found: dict[str, Operation] = {}
     for item in report.roots:
-        if item.severity > Severity.INFO and item.finding.remedies and item.code not in ignored:
-            services = _services(item.finding.remedies[0].commands)
+        if item.severity > Severity.INFO and item.finding.remedies and not {item.code, item.id} & {*ignored}:
+            services = restarts_of(item.finding.remedies[0].procedure)
             found = {name: each for name, each in services.items() if (item.id, name) not in in_vain} | found
     for outcome in outcomes:
         # the finding is gone where only the file shows it: the server runs with the former one all the same
         if outcome.planned.step.waits and outcome.verdict in {Verdict.WRITTEN, Verdict.FIXED}:
-            nodes = {each.node for each in outcome.planned.step.afterwards if isinstance(each, Command) and each.node}
+            nodes = {each.node for each in typed(outcome.planned.step.afterwards) if each.node}
             found = dict.fromkeys(nodes, Operation.RESTART) | found
     return dict(sorted(found.items(), key=lambda each: (each[1] is not Operation.START, each[0])))
 
 
-def _services(commands: Iterable[Command | str]) -> dict[str, Operation]:
-    """Return the nodes that commands start or restart; none where they do more than that."""
+def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
+    """Return the nodes that steps start or restart, up to the first step that needs a person."""
     found: dict[str, Operation] = {}
-    has_looked = False
-    for each in commands:
-        if not isinstance(each, Command):
-            return {}
-        if each.operation in {Operation.START, Operation.RESTART} and each.node is not None:
-            if has_looked and each.operation is Operation.RESTART:
-                # before it, a person does what the title says, such as installing a certificate
-                return {}
-            found[each.node] = each.operation
-        elif each.arguments and not _looks(each):
-            # a start that comes first is right by itself, and what follows it is seen afterwards
-            return found if set(found.values()) == {Operation.START} else {}
-        else:
-            has_looked |= each.arguments[:1] not in {(), ("symphony-doctor",)}
+    inspected: set[str | None] = set()
+    for step in steps:
+        if step.operation is Operation.RESTART and not inspected.isdisjoint((step.node, None)):
+            # before it, a person does what the title says, such as installing a certificate
+            break
+        if step.operation in {Operation.START, Operation.RESTART} and step.node is not None:
+            found[step.node] = step.operation
+        elif step.only_reads:
+            inspected.add(step.node)
+        elif not isinstance(step, Wait | OkToStop):
+            break
     return found
 
 
-def _looks(command: Command) -> bool:
-    words = without_sudo(command.arguments)
-    return words[0] in _LOOKS or words[:2] == ("nats", "server")
-
-
-def obstacle(cluster: Cluster, name: str, operation: Operation, *, is_preview: bool = False) -> str:
-    """Return why a node must not be started or restarted now; nothing where it may. See ``stopping``."""
-    for risk in Prediction(cluster).forecast(operation, (name,)).risks:
-        return danger_words(risk)
-    node = cluster.node(name)
-    if node is not None and loses_data(node):
-        return "its data is not known to be on a persistent volume, and a new pod would start without it"
-    if operation is Operation.START or cluster.size == 1 or node is None or not node.is_up:
-        return ""
-    found = stopping(cluster, (name,), is_preview=is_preview)
-    if name in absent_members(cluster) and not lost_with(cluster, operation, (name,)):
-        # the other nodes work without it already
-        return ""
-    if found.is_safe and not found.unknown:
-        return ""
-    reason, *rest = reasons_against(found)
-    names = takewhile(lambda line: line.startswith("    "), rest)
-    return f"{reason.removeprefix('- ')} {listing(map(str.strip, names), 3)}".strip()
+def obstacle(gate: Gate, name: str, operation: Operation) -> str:
+    """Return why the doctor must not start or restart a node now; empty if it may."""
+    return next((each.sentence for each in gate.objections((name,), operation)), "")
 
 
 async def _gate(
@@ -131,8 +98,8 @@ async def _gate(
         return found
 
     start = time.monotonic()
-    while why := obstacle(cluster, name, operation):
-        found, waited = stopping(cluster, (name,)), time.monotonic() - start
+    while why := obstacle(gate := Gate(cluster), name, operation):
+        found, waited = gate.stopping((name,)), time.monotonic() - start
         is_behind = operation is not Operation.START and any(each.behind for each in found.unavailable)
         is_passing = (_is_electing(cluster) and waited < ELECTION) or (is_behind and waited < _CATCH_UP)
         if not (found.needs_second_sample or is_passing):
@@ -153,7 +120,9 @@ def planned_restarts(
     found = []
     for name, operation in due(left, (Outcome(each, Verdict.WRITTEN, "") for each in every)).items():
         commands = shells[name].control_commands(operation) if name in shells else ()
-        found.append(PlannedRestart(name, "; ".join(commands), obstacle(cluster, name, operation, is_preview=True)))
+        found.append(
+            PlannedRestart(name, "; ".join(commands), obstacle(Gate(cluster, is_preview=True), name, operation))
+        )
     return tuple(found)
 
 
@@ -218,7 +187,7 @@ def _unhealthy(report: Report) -> dict[str, tuple[str, ...]]:
     return {
         item.id: item.finding.nodes
         for item in report.findings
-        if item.severity >= Severity.ERROR and item.code.startswith(_HEALTH)
+        if item.severity >= Severity.ERROR and item.code in _HEALTH
     }
 
 

@@ -45,7 +45,7 @@ def main() -> None:
     _fuzz(atheris, ALL, asked)
 
 
-def _fuzz(atheris: Any, readers: Mapping[str, Reader], asked: argparse.Namespace) -> None:  # noqa: ANN401 - a module
+def _fuzz(atheris: Any, readers: Mapping[str, Reader], asked: argparse.Namespace) -> None:
     from . import samples
     from .spoiling import spoil
 

@@ -91,7 +91,7 @@ def _json(random: Random, data: bytes) -> bytes:
         return _bytes(random, data)
 
 
-def _reshaped(random: Random, document: Any) -> bytes:  # noqa: ANN401 - whatever JSON holds
+def _reshaped(random: Random, document: Any) -> bytes:
     places = list(_places(document))
     if not places:
         return random.choice(WRONG).encode()
@@ -123,7 +123,7 @@ def _claims(random: Random, data: bytes) -> bytes:
     return data[: found.start(1)] + written + data[found.end(1) :]
 
 
-def _places(value: Any, path: tuple[Any, ...] = ()) -> Any:  # noqa: ANN401 - whatever JSON holds
+def _places(value: Any, path: tuple[Any, ...] = ()) -> Any:
     members = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
     if len(path) < 60:
         for key, inner in members:
@@ -131,7 +131,7 @@ def _places(value: Any, path: tuple[Any, ...] = ()) -> Any:  # noqa: ANN401 - wh
             yield from _places(inner, (*path, key))
 
 
-def _found(document: Any, path: tuple[Any, ...]) -> tuple[Any, Any]:  # noqa: ANN401 - whatever JSON holds
+def _found(document: Any, path: tuple[Any, ...]) -> tuple[Any, Any]:
     for key in path[:-1]:
         document = document[key]
     return document, path[-1]

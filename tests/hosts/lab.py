@@ -76,7 +76,7 @@ class HostLab(Lab):
     stack: ClassVar[contextlib.ExitStack]
     has_monitoring: ClassVar[bool]
 
-    def __init__(self, *arguments: Any) -> None:  # noqa: ANN401
+    def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.machines: dict[str, Machine] = {}
         self._booted = self.stack.enter_context(contextlib.ExitStack())

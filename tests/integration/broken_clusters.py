@@ -1,17 +1,20 @@
 """Records every kind of broken cluster on which the tests of rules get commands: a plugin for pytest.
 
-So whoever writes a rule with its tests has given the evidence that `test_hostile_names.py` needs, too.
+So the tests of a check also give the evidence that `test_hostile_names.py` and `test_gate.py` need, too.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import pickle
+import subprocess
+import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from symphony_doctor.api import Check, Cluster, Command
+from symphony_doctor.api import Check, Cluster
 from symphony_doctor.engine.run import Outcome, run
 from symphony_doctor.testing import judging
 
@@ -28,11 +31,12 @@ _found: Broken = {}
 
 def shape_of(outcome: Outcome) -> Shape:
     """Return which commands a rule gave, without names from the cluster."""
-    commands = [each for found in outcome.findings for remedy in found.remedies for each in remedy.commands]
-    return outcome.check.code, frozenset(each.arguments[:2] for each in commands if isinstance(each, Command))
+    steps = [each for found in outcome.findings for remedy in found.remedies for each in remedy.commands]
+    words = ((type(each).__name__, *getattr(each, "arguments", getattr(each, "words", ()))[:2]) for each in steps)
+    return outcome.check.code, frozenset(tuple(word for word in each if isinstance(word, str)) for each in words)
 
 
-def _recording(checks: Iterable[Check], cluster: Cluster, **options: Any) -> tuple[Outcome, ...]:  # noqa: ANN401
+def _recording(checks: Iterable[Check], cluster: Cluster, **options: Any) -> tuple[Outcome, ...]:
     outcomes = run(checks, cluster, **options)
     for outcome in outcomes:
         shape = shape_of(outcome)
@@ -47,3 +51,40 @@ def pytest_configure() -> None:
 
 def pytest_sessionfinish() -> None:
     Path(os.environ[RECORD]).write_bytes(pickle.dumps(_found))
+
+
+def broken_clusters(tmp_path_factory) -> Broken:
+    """Run the tests of all checks, once for all workers, and return the clusters on which they gave commands."""
+    base = tmp_path_factory.getbasetemp()
+    record = (base.parent if os.environ.get("PYTEST_XDIST_WORKER") else base) / "broken-clusters"
+    with record.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not record.exists():
+            _record(record)
+    return pickle.loads(record.read_bytes())  # noqa: S301 - written by this module
+
+
+def _record(record: Path) -> None:
+    here = Path(__file__).parent
+    environment = {**os.environ, RECORD: str(record), "PYTHONPATH": str(here), "PYTEST_ADDOPTS": ""}
+    arguments = [
+        "-q",
+        "-n0",
+        "-p",
+        "broken_clusters",
+        "-p",
+        "no:cacheprovider",
+        # these change a healthy cluster hundreds of times, and get no further commands
+        "--deselect",
+        "tests/unit/checks/test_unknown_settings.py",
+        str(here.parent / "unit" / "checks"),
+    ]
+    done = subprocess.run(
+        [sys.executable, "-P", "-m", "pytest", *arguments],
+        env={name: value for name, value in environment.items() if not name.startswith("PYTEST_XDIST")},
+        capture_output=True,
+        text=True,
+        timeout=600,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout[-3000:]

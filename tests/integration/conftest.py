@@ -68,7 +68,7 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Lab]]:
     labs: list[Lab] = []
     numbers = count()
 
-    def begin(nodes: int = 3, server: Path | None = None, **options: Any) -> Lab:  # noqa: ANN401
+    def begin(nodes: int = 3, server: Path | None = None, **options: Any) -> Lab:
         lab = asyncio.run(Lab.create(tmp_path / f"lab{next(numbers)}", nodes=nodes, server=server, **options))
         labs.append(lab)
         return lab

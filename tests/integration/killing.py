@@ -36,7 +36,7 @@ def die() -> None:
 
 
 def wrapped(real: Callable[..., Any]) -> Callable[..., Any]:
-    def stepped(*arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401 - whatever the real one takes
+    def stepped(*arguments: Any, **keywords: Any) -> Any:
         if step():
             die()
         return real(*arguments, **keywords)
@@ -47,7 +47,7 @@ def wrapped(real: Callable[..., Any]) -> Callable[..., Any]:
 real_write = os.write
 
 
-def half_written(handle: int, data: Any) -> int:  # noqa: ANN401 - bytes or a view of them
+def half_written(handle: int, data: Any) -> int:
     if step():
         real_write(handle, bytes(data)[: len(data) // 2])
         die()

@@ -61,7 +61,7 @@ class Hosts:
             if name != OPERATOR
         )
 
-    def way(self, source: str, target: str, **rules: Any) -> None:  # noqa: ANN401 - as the switch has them
+    def way(self, source: str, target: str, **rules: Any) -> None:
         """Say what holds for all that is sent from one host to another from now on: see ``switch.Way``."""
         assert self.switch.stdin is not None
         assert self.switch.stdout is not None
@@ -71,7 +71,7 @@ class Hosts:
         self.switch.stdin.flush()
         assert self.switch.stdout.readline() == b"\n"
 
-    def between(self, one: str, other: str, **rules: Any) -> None:  # noqa: ANN401
+    def between(self, one: str, other: str, **rules: Any) -> None:
         """Say what holds in both directions."""
         self.way(one, other, **rules)
         self.way(other, one, **rules)

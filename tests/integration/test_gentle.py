@@ -74,7 +74,7 @@ def test_a_stream_that_is_deleted_before_the_meta_log_is_read_has_no_directory(
     """Else it would look like a stream that the meta group does not know."""
     lab, read_states = start(), store_state.with_states
 
-    async def late(*arguments: Any, **options: Any) -> list[NodeFiles]:  # noqa: ANN401
+    async def late(*arguments: Any, **options: Any) -> list[NodeFiles]:
         async with lab.client("alice") as client:
             await buckets.request(client, "STREAM.DELETE.KV_brief", {})
         return await read_states(*arguments, **options)

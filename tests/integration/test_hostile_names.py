@@ -6,11 +6,8 @@ The commands run in real shells, in which every program is a stub that notes its
 
 from __future__ import annotations
 
-import os
-import pickle
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -21,11 +18,11 @@ from symphony_doctor.api import EDITOR, Cluster, Command, Remedy
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import installed_checks, judge
 
-from .broken_clusters import RECORD, Broken
+from .broken_clusters import Broken, broken_clusters
 
 PROGRAMS = (
     "awk", "chronyc", "curl", "df", "docker", "du", "find", "grep", "kubectl", "ls", "nats", "nc",
-    "nsc", "openssl", "ping", "scp", "sudo", "symphony-doctor", "timedatectl", "tr",
+    "nsc", "openssl", "ping", "scp", "ssh", "sudo", "symphony-doctor", "timedatectl", "tr",
 )  # fmt: skip
 """All that remedies may start."""
 
@@ -48,7 +45,7 @@ CONSTANT = {
 """Words of commands that are in no evidence, or mean something else there."""
 
 MARK = "$(x)"
-REASONS = ("not a valid host name", "special characters")
+REASONS = ("not a valid host name", "special characters", "by hand")
 """Reasons why a command is not shown: the name could be pasted, and the program would not take it."""
 
 TAKES_ANY_VALUE = {"-connect", "-n", "-c"}
@@ -67,36 +64,6 @@ EXPLAINED = ("\ntouch pwned\n", "\x1b]0;touch\x07\u202e\udcff")
 
 BEFORE = ("--help", "-zz", "@f", "+!touch ", "=", "#")
 """Texts that mean something at the beginning of a word."""
-
-
-def broken_clusters(place: Path) -> Broken:
-    """Run the tests of all rules, and return the clusters on which they gave commands."""
-    record = place / "clusters"
-    here = Path(__file__).parent
-    environment = {**os.environ, RECORD: str(record), "PYTHONPATH": str(here), "PYTEST_ADDOPTS": ""}
-    arguments = [
-        "-q",
-        "-n0",
-        "-p",
-        "broken_clusters",
-        "-p",
-        "no:cacheprovider",
-        # these change a healthy cluster hundreds of times, and get no further commands
-        "--deselect",
-        "tests/unit/checks/test_unknown_settings.py",
-        str(here.parent / "unit" / "checks"),
-    ]
-    done = subprocess.run(
-        [sys.executable, "-P", "-m", "pytest", *arguments],
-        env={name: value for name, value in environment.items() if not name.startswith("PYTEST_XDIST")},
-        capture_output=True,
-        text=True,
-        timeout=600,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout[-3000:]
-    found: Broken = pickle.loads(record.read_bytes())  # noqa: S301 - written above
-    return found
 
 
 def children(value: object) -> tuple[Any, ...]:
@@ -131,7 +98,7 @@ class Texts:
         """Return the cluster with another text in place of one; what is shared is changed once."""
         made: dict[int, Any] = {}
 
-        def copy(value: Any) -> Any:  # noqa: ANN401 - whatever evidence is made of
+        def copy(value: Any) -> Any:
             if type(value) is str:
                 return change(value) if value == text else value
             if id(value) not in self.holders[text]:
@@ -207,6 +174,8 @@ class Shell:
         for name in (*PROGRAMS, *UNEXPECTED):
             (self.stubs / name).write_text(STUB)
             (self.stubs / name).chmod(0o755)
+        # it runs a pipe whose programs are stubs again
+        (self.stubs / "bash").symlink_to(shutil.which("bash"))
 
     def paste(self, shell: str, lines: Iterable[str]) -> list[list[str]]:
         """Run lines and return the arguments of each program that was started; nothing else may have happened."""
@@ -245,8 +214,8 @@ def is_option(run: list[str], at: int) -> bool:
     return word.startswith(("-", {"nats": "@"}.get(program, "-")))
 
 
-def test_no_name_runs_anything_and_each_arrives_whole(tmp_path: Path) -> None:
-    broken = broken_clusters(tmp_path)
+def test_no_name_runs_anything_and_each_arrives_whole(tmp_path: Path, tmp_path_factory) -> None:
+    broken = broken_clusters(tmp_path_factory)
     assert {code for code, _ in broken} == {check.code for check in installed_checks()}, "a rule without any command"
     shell, ways = Shell(tmp_path), ways_of(broken)
     usual = (remedy for (code, _), cluster in broken.items() for remedy in remedies_of(code, cluster))

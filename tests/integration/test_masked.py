@@ -48,7 +48,7 @@ def documents(folder: Path, *nodes: str | Path) -> dict[str, tuple[int, str]]:
     return {name: (status, output + messages) for name, (status, output, messages) in found.items()}
 
 
-def texts(value: Any) -> Iterator[str]:  # noqa: ANN401 - JSON
+def texts(value: Any) -> Iterator[str]:
     """Yield every text in a JSON value."""
     if isinstance(value, dict):
         value = [*value, *value.values()]

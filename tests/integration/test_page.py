@@ -17,11 +17,11 @@ from .program import doctor
 pytestmark = pytest.mark.cluster
 
 
-def page_of(lab: Lab, mode: str) -> Any:  # noqa: ANN401 - lxml says not of which type an element is
+def page_of(lab: Lab, mode: str) -> Any:
     return html.fromstring(doctor("run", *Doctor(lab).arguments(mode), "--format", "html").out)
 
 
-def routes(page: Any) -> list[str]:  # noqa: ANN401
+def routes(page: Any) -> list[str]:
     return sorted(route.get("class").removeprefix("route ") for route in page.xpath("//*[@class][name()='g'][line]"))
 
 

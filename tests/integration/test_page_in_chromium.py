@@ -44,7 +44,7 @@ frame.srcdoc = PAGE;
 """
 
 
-def steps(directory: Path, report: Report, script: str) -> Any:  # noqa: ANN401 - as JSON has it
+def steps(directory: Path, report: Report, script: str) -> Any:
     """Run the body of a function of ``page`` and ``view`` in the page, and return what it returns."""
     document = json.dumps(to_html(report)).replace("<", "\\u003c")
     harness = HARNESS.replace("STEPS", f"async (page, view) => {{{script}}}")

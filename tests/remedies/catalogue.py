@@ -12,9 +12,8 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from .following import changes
-
 CHECKS = Path(__file__).parents[2] / "checks"
+_CHANGING = {"Stop", "Start", "Restart", "Move", "MoveAside", "CopyFiles", "CopyConfiguration", "Edit", "Nats", "Run"}
 
 
 @dataclass(frozen=True)
@@ -78,7 +77,7 @@ class _Source:
             if body not in self._built:
                 self._built[body] = [each for each in ast.walk(body) if _is_call(each, "Remedy")]
             built = self._built[body]
-            changing = [each for each in built if any(map(changes, self._lines(place, _commands(each, body))))]
+            changing = [each for each in built if self._changes(place, _commands(each, body))]
             for number, call in enumerate(changing, 1):
                 yield name if len(changing) == 1 else f"{name}#{number}", _pattern(_argument(call, 0, "title"))
 
@@ -105,17 +104,15 @@ class _Source:
                     found.append((place, name, self.modules[place][name]))
         return found
 
-    def _lines(self, module: str, commands: ast.AST) -> Iterator[str]:
-        """Yield the beginning of each command line that an expression leads to."""
-        for _, name, body in self._reached(module, commands):
-            # its callers have the words
-            for each in ast.walk(body) if name != "nats" else ():
-                if _is_call(each, "Command"):
-                    words = _argument(each, 0, "arguments")
-                    yield " ".join(map(_word, words.elts if isinstance(words, ast.Tuple) else [words]))
-                elif _is_call(each, "nats"):
-                    assert isinstance(each, ast.Call)
-                    yield " ".join(("nats", *map(_word, each.args)))
+    def _changes(self, module: str, commands: ast.AST) -> bool:
+        """Tell whether an expression leads to a step that changes something."""
+        calls = (each for _, _, body in self._reached(module, commands) for each in ast.walk(body))
+        return any(
+            isinstance(each, ast.Call)
+            and getattr(each.func, "id", "") in _CHANGING
+            and not any(word.arg == "changes" for word in each.keywords)
+            for each in calls
+        )
 
 
 def _defined(tree: ast.Module) -> Iterator[tuple[str, ast.AST]]:
@@ -144,10 +141,6 @@ def _commands(remedy: ast.AST, body: ast.AST) -> ast.AST:
     return commands
 
 
-def _word(node: ast.AST) -> str:
-    return str(node.value) if isinstance(node, ast.Constant) else "X"
-
-
 def _pattern(title: ast.AST) -> str:
     """Return a pattern for what an expression can evaluate to: its constant words, and anything between them."""
     if isinstance(title, ast.Constant):
@@ -160,7 +153,9 @@ def _pattern(title: ast.AST) -> str:
 
 
 def names_of(rule: str, title: str) -> frozenset[str]:
-    """Return the remedies of the catalogue that a title in a report can be of; a condition can stand before it."""
+    """Return the remedies of the catalogue that a title in a report can be of; other sentences can stand around it."""
     return frozenset(
-        str(each) for each in changing_remedies() if each.rule == rule and re.search(f"(?:^|[.:] ){each.title}$", title)
+        str(each)
+        for each in changing_remedies()
+        if each.rule == rule and re.search(f"(?:^|[.:] ){each.title}(?:$|\\. [A-Z])", title)
     )

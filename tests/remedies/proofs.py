@@ -133,6 +133,7 @@ SAME: Mapping[str, str] = {
 """Remedies with the very commands of another rule's, by the same function and for the same fault."""
 
 ELSEWHERE: Mapping[str, str] = {
+    "K8001 pod_restarting": "tests/integration/test_kubernetes.py",
     "K8008 _deadlocks": "tests/integration/test_kubernetes.py",
     "CF001 _recode": "tests/unit/checks/test_saved_files.py",
     "AC011 _restore": "tests/integration/test_mirrors.py",

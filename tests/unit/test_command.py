@@ -13,12 +13,12 @@ from symphony_doctor.model.command import (
     Command,
     SettingChange,
     command_of,
-    on_each,
     paste_lines,
     path_argument,
     shell_line,
 )
 from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.steps import on_each
 
 HOSTILE = "$(touch${IFS}pwned)"
 NATS = ("nats", "stream", "info")
@@ -101,7 +101,6 @@ def test_nodes_are_named_where_their_commands_differ() -> None:
     same = on_each(("a", "b"), Command(("df",)))
     assert [each.node for each in same] == ["a", "b"]
     assert paste_lines(same, in_order=True) == ("df",)
-    assert paste_lines(same, in_order=True, name_nodes=True) == ("# on a", "df", "# on b", "df")
 
 
 @pytest.mark.parametrize(

@@ -7,19 +7,19 @@ from collections.abc import Mapping
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.stop_warnings import with_stop_warnings
+from symphony_doctor.engine.gating import Gating
 from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster, HeldStream
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.jetstream import Consumer, StreamState
-from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.remedies.actions.procedure import parameters_of, procedure
 from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.stopping import stopping
+from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER, stream_state
 from symphony_doctor.workflows.restart import obstacle
@@ -151,7 +151,7 @@ def test_a_consumer_needs_a_replica_elsewhere(
     cluster = reporting(healthy(), "node2", consumers=(consumer,))
     assert (answer(cluster, "node2"), answer(cluster, "node3")) == (ok, True)
     assert ("KV_jobs > billing" in "\n".join(stopping_lines(stopping(cluster, ["node2"]), 3))) is not ok
-    assert ("KV_jobs > billing" in obstacle(cluster, "node2", Operation.RESTART)) is not ok
+    assert ("KV_jobs > billing" in obstacle(Gate(cluster), "node2", Operation.RESTART)) is not ok
     assert lost(cluster, Operation.RESTART, "node2") == ["KV_jobs > billing"] * at_restart
     assert lost(cluster, Operation.REPLACE, "node2") == ["KV_jobs > billing"] * at_replacement
 
@@ -160,7 +160,7 @@ def test_consumers_that_were_not_read_are_unknown() -> None:
     cluster = reporting(healthy(), "node2", consumers_lacking=Missing.of(Reason.READ_TIMED_OUT))
     assert (answer(cluster, "node2"), answer(cluster, "node3")) == (None, True)
     assert [type(each) for each in lost_with(cluster, Operation.RESTART, ["node2"])] == [PossibleLoss]
-    assert obstacle(cluster, "node2", Operation.RESTART)
+    assert obstacle(Gate(cluster), "node2", Operation.RESTART)
 
 
 # Replicas
@@ -174,14 +174,14 @@ def test_one_sample_does_not_tell_a_busy_replica_from_one_that_loads() -> None:
     cluster = cache(1500, node2=300)
     found = stopping(cluster, ["node3"])
     assert (stopping_document(found)["ok"], found.needs_second_sample) == (None, True)
-    assert obstacle(cluster, "node3", Operation.RESTART, is_preview=True) == ""
+    assert obstacle(Gate(cluster, is_preview=True), "node3", Operation.RESTART) == ""
     assert (answer(cluster, "node2"), stopping(cluster, ["node2"]).needs_second_sample) == (True, False)
 
 
 def test_a_replica_that_its_leader_calls_current_may_still_load() -> None:
     cluster = after(cache(1500, node2=300), cache(1600, node2=900))
     assert (answer(cluster, "node3"), answer(cluster, "node2")) == (False, True)
-    assert "node2 is behind by 600 messages" in obstacle(cluster, "node3", Operation.RESTART)
+    assert "node2 is behind by 600 messages" in obstacle(Gate(cluster), "node3", Operation.RESTART)
     assert lost(cluster, Operation.RESTART, "node3") == []
 
 
@@ -234,11 +234,8 @@ def service(operation: Operation, node: str) -> Command:
 )
 def test_a_remedy_says_what_its_restart_loses(node: str, messages: int, *, loses: bool) -> None:
     cluster = holding(healthy(), stream("MEM", ("node2",), 1, messages, storage="memory"))
-    remedy = Remedy("Restart it", (service(STOP, node), service(START, node)), Risk.DISRUPTIVE)
-    finding = Finding("It is due", "", Subject("node", node), (node,), (), (remedy,))
-    reported = ReportedFinding("1", "XX001", "due", Severity.WARNING, finding, None, "")
-    report = replace(diagnose((), cluster), findings=(reported,))
-    (shown,) = with_stop_warnings(report, cluster).findings[0].finding.remedies
+    remedy = with_procedure(Remedy("Restart it", (service(STOP, node), service(START, node)), Risk.DISRUPTIVE))
+    shown = Gating(cluster).remedy(remedy)
     assert shown.title == "Restart it" + ". This loses the messages of memory stream MEM" * loses
     steps = procedure.plan(parameters_of(remedy), cluster)
     assert isinstance(steps, tuple)

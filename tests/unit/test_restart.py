@@ -21,11 +21,13 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.reports.plan import PlannedRestart
+from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.addressing import for_services
+from symphony_doctor.steps.earlier_commands import typed, with_procedure
+from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.reach import reach_of
 from symphony_doctor.workflows.repair import RepairSetting, look_and_repair
@@ -41,7 +43,9 @@ EDIT = Command(("nats", "stream", "edit", "S"))
 def report(*remedies: tuple[Command, ...]) -> Report:
     findings = []
     for number, commands in enumerate(remedies):
-        finding = Finding("title", "", Subject("node", str(number)), (), (), (Remedy("Do it", commands),))
+        finding = Finding(
+            "title", "", Subject("node", str(number)), (), (), (with_procedure(Remedy("Do it", commands)),)
+        )
         findings.append(ReportedFinding(f"XX001-{number}", "XX001", "x", Severity.ERROR, finding, None, ""))
     return Report("0.1.0", 0.0, "c", (), (), tuple(findings), ())
 
@@ -69,10 +73,10 @@ def test_a_restart_that_did_not_help_is_not_repeated() -> None:
 
 def test_no_second_node_is_restarted_while_one_is_down() -> None:
     cluster = healthy(3)
-    assert obstacle(cluster, "node1", Operation.RESTART) == ""
+    assert obstacle(Gate(cluster), "node1", Operation.RESTART) == ""
     down = [replace(node, running=Seen(replace(node.running.get(), up=False), "")) for node in cluster.nodes[2:]]
     weak = replace(cluster, nodes=(*cluster.nodes[:2], *down))
-    assert "Quorum" in obstacle(weak, "node1", Operation.RESTART)
+    assert "Quorum" in obstacle(Gate(weak), "node1", Operation.RESTART)
 
 
 @pytest.mark.parametrize("kind", ["persistentVolumeClaim", "emptyDir", ""])
@@ -86,9 +90,8 @@ def test_no_pod_is_deleted_with_its_data(kind: str) -> None:
         cluster, nodes=(replace(first, pod=Seen(pod, ""), directory="k8s://prod/node1/opt"), *cluster.nodes[1:])
     )
     is_safe = kind == "persistentVolumeClaim"
-    assert (obstacle(changed, first.name, Operation.RESTART) == "") == is_safe
-    services = {"k8s://prod/node1/opt": "kubectl -n prod {action} node1"}
-    (command,) = for_services((replace(RESTART, node=first.name),), changed, services)
+    assert (obstacle(Gate(changed), first.name, Operation.RESTART) == "") == is_safe
+    (command,) = Renderer(changed).commands(typed((RESTART,)))
     assert isinstance(command, Command)
     assert (command.arguments, not command.withheld) == (("kubectl", "-n", "prod", "delete", "pod", "node1"), is_safe)
 
@@ -164,8 +167,10 @@ def test_a_node_without_routes_is_restarted_though_it_has_single_copies() -> Non
     assert single.state is not None
     config = replace(single.config, num_replicas=1)
     single = replace(single, config=config, state=replace(single.state, leader="node2", replicas=()))
-    assert "1 stream would be unavailable" in obstacle(replace(cluster, streams=(single,)), "node2", Operation.RESTART)
-    assert obstacle(replace(apart, streams=(single,)), "node2", Operation.RESTART) == ""
+    assert "1 stream would be unavailable" in obstacle(
+        Gate(replace(cluster, streams=(single,))), "node2", Operation.RESTART
+    )
+    assert obstacle(Gate(replace(apart, streams=(single,))), "node2", Operation.RESTART) == ""
     assert "at risk" in Prediction(apart).obstacle(needs_quorum=True)
 
 
@@ -182,7 +187,7 @@ def test_a_node_under_the_name_of_another_one_is_restarted_though_consumers_miss
     ]
     twice = replace(cluster, nodes=tuple(nodes))
     assert absent_members(twice) == {"node2"}
-    assert obstacle(twice, "node2", Operation.RESTART) == ""
+    assert obstacle(Gate(twice), "node2", Operation.RESTART) == ""
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ from typing import Any
 
 from symphony_doctor.model.action import ActionIO
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaView
 from symphony_doctor.remedies.connection import raise_if_refused
@@ -15,11 +14,6 @@ from symphony_doctor.sources.remote.host import split_location
 
 SETTLE = 30.0
 """Seconds within which a change must take effect."""
-
-RESTART = (
-    Command(("sudo", "systemctl", "restart", "symphony"), comment="systemd", operation=Operation.RESTART),
-    Command(("docker", "compose", "restart", "symphony"), comment="or Docker Compose", operation=Operation.RESTART),
-)
 
 
 def account_words(cluster: Cluster, key: str) -> str:

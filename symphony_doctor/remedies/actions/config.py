@@ -23,12 +23,13 @@ from symphony_doctor.formats.nats.config.option_kinds import DURATION_KEYS, dura
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import SettingChange, on_each
+from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.configuration import NatsConfig, Setting
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.remedies.actions._words import RESTART, location_of, meta_views, missing_parameters
+from symphony_doctor.model.steps import Restart
+from symphony_doctor.remedies.actions._words import location_of, meta_views, missing_parameters
 from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.sources.remote.host import split_location
 
@@ -123,7 +124,7 @@ def _nats_step(parameters: Mapping[str, str], cluster: Cluster, node: Node) -> S
         where=path,
         changes=(shown, "the old file is kept next to it"),
         risk=Risk.SAFE,
-        afterwards=() if is_in_use else on_each((node.name,), *RESTART),
+        afterwards=() if is_in_use else (Restart(node=node.name),),
         waits=not is_in_use,
     )  # fmt: skip
 
@@ -227,7 +228,7 @@ def _symphony_step(parameters: Mapping[str, str], cluster: Cluster, node: Node) 
         where=path,
         changes=(f"{old.key}: {old.shown} -> {new.shown}", "the old file is kept next to it"),
         risk=Risk.SAFE,
-        afterwards=on_each((node.name,), *RESTART),
+        afterwards=(Restart(node=node.name),),
         waits=True,
     )  # fmt: skip
 

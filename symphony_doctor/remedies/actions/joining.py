@@ -6,9 +6,9 @@ from collections.abc import Mapping
 
 from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.remedies.actions._words import missing_parameters
-from symphony_doctor.steps.container_files import is_in_container
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:

@@ -1,67 +1,50 @@
-"""Procedures on several nodes: the commands of a remedy, executed in their order as people would.
+"""Applies the typed steps of a remedy, in their order.
 
-Nothing is deleted. What is replaced is renamed first, and an undo gives it its name back. A command that only a person
-can execute, such as one that needs the credentials of a tenant, makes the whole procedure one for people.
+Nothing is deleted. What is replaced is renamed first, and an undo gives it its name back. A step that only a person
+can take, such as one that needs the credentials of a tenant, leaves the whole remedy to people.
 """
 
 from __future__ import annotations
 
 import asyncio
-import re
+import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, TypeAlias, assert_never
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.formats.nats.config.option_kinds import duration
-from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import PROCEDURE, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange, without_sudo
 from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.steps import (
+    AnyStep,
+    Aside,
+    CopyConfiguration,
+    CopyFiles,
+    Edit,
+    MakeDirectory,
+    Move,
+    MoveAside,
+    OkToStop,
+    Pause,
+    Restart,
+    Start,
+    Stop,
+    Verbatim,
+    Wait,
+)
 from symphony_doctor.remedies.actions.config import edited
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.refusal import danger_words
+from symphony_doctor.steps.render import tar_members
 
-PROCEDURE: Final = "nodes.procedure"
-
-_MARK: Final = re.compile(r"(?<=\.before-)\d{8}-\d{6}")
-"""The time in the name of what is moved aside: each report has another one."""
-
-_STEP: Final = "STEP"
-_LOOKS: Final = frozenset({"ls", "find", "findmnt", "df", "du", "journalctl", "cat", "grep", "stat"})
-_CHANGES: Final = frozenset({"mv", "cp", "mkdir", "tar"})
+_Executable: TypeAlias = (
+    Stop | Start | Restart | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait | Pause
+)
 _EDITS: Final = frozenset({"set", "add", "remove"})
-_SERVICES: Final = {"systemctl": 1, "docker": 2}
-"""Service managers, with the place of what they are to do among their arguments."""
-
-_WAIT: Final = ("symphony-doctor", "run", "--select")
-
-
-class Kind(StrEnum):
-    """What one instruction does."""
-
-    SERVICE = "service"
-    RUN = "run"
-    SEND = "send"
-    CONFIGURE = "configure"
-    EDIT = "edit"
-    WAIT = "wait"
-    PAUSE = "pause"
-
-
-class Instruction(Struct, frozen=True):
-    """One command as it is executed. ``other`` is the node that reads what ``node`` sends, with ``reading``."""
-
-    kind: Kind
-    node: str = ""
-    arguments: tuple[str, ...] = ()
-    other: str = ""
-    reading: tuple[str, ...] = ()
-    change: SettingChange | None = None
 
 
 class Replaced(Struct, frozen=True):
@@ -74,140 +57,104 @@ class Replaced(Struct, frozen=True):
 
 
 def is_procedure(remedy: Remedy) -> bool:
-    """Tell whether a remedy is more than looks, one action or a restart: a change on nodes, or a wait."""
-    commands = [each for each in remedy.commands if isinstance(each, Command) and not each.is_shell_line]
-    if remedy.action is not None or not commands or len(commands) < len(remedy.commands):
+    """Return whether a remedy without an action stops nodes or changes their files, or only waits for the servers."""
+    steps = remedy.procedure
+    if remedy.action is not None or not steps:
         return False
-    # servers repair some faults by themselves, and a repair waits for that
-    return all(without_sudo(each.arguments)[:3] == _WAIT for each in commands) or any(
-        each.configuration_of is not None
-        or each.operation is Operation.STOP
-        or without_sudo(each.arguments)[:1] in {(name,) for name in _CHANGES}
-        for each in commands
+    return all(isinstance(each, Wait) and each.codes for each in steps) or any(
+        isinstance(each, Stop | Move | MakeDirectory | CopyFiles | CopyConfiguration) for each in steps
     )
 
 
 def parameters_of(remedy: Remedy) -> dict[str, str]:
-    """Return what the action is given for a remedy."""
-    found = instructions(remedy.commands)
-    if isinstance(found, Refusal):
-        return {"refused": found.reason}
-    return {
-        "title": remedy.title,
-        "risk": remedy.risk,
-        "instructions": _MARK.sub(_STEP, msgspec.json.encode(found).decode()),
-    }
+    """Return the parameters of the action for a remedy: its steps, or why a person must take them."""
+    found: list[_Executable] = []
+    for step in remedy.procedure:
+        if reason := _why_by_hand(step):
+            return {"refused": reason}
+        if isinstance(step, _Executable):
+            found.append(replace(step, heading="", discards=None))
+    return {"title": remedy.title, "risk": remedy.risk, "steps": msgspec.json.encode(found).decode()}
 
 
-def instructions(commands: Iterable[Command | str]) -> tuple[Instruction, ...] | Refusal:
-    """Translate commands for people; refuse what cannot be executed without one."""
-    found: list[Instruction] = []
-    configured: set[str | None] = set()
-    for command in commands:
-        if isinstance(command, str):
-            return Refusal("the doctor does not run its commands. Run them by hand")
-        if command.arguments[:1] == (EDITOR,) and command.change is None and command.node in configured:
-            continue  # names and addresses are set already
-        each = _instruction(command)
-        if isinstance(each, Refusal):
-            return each
-        if command.configuration_of is not None:
-            configured.add(command.node)
-        # the same for another service manager, or two times the same wait
-        if each is not None and each != (found[-1] if found else None):
-            found.append(each)
-    return tuple(found)
+def _why_by_hand(step: AnyStep) -> str:
+    if isinstance(step, OkToStop):
+        return step.refusal
+    if isinstance(step, Edit) and (step.change is None or step.change.operation not in _EDITS):
+        return f"edit {' and '.join(step.files)} by hand"
+    if isinstance(step, Verbatim):
+        command = step.command
+        return command.withheld or (
+            "the doctor does not run its commands. Run them by hand" if command.arguments else ""
+        )
+    if isinstance(step, _Executable) or step.only_reads:
+        return ""
+    return f"do this by hand: {step.heading}" if step.heading else "one of its commands needs a person"
 
 
-def _instruction(command: Command) -> Instruction | Refusal | None:
-    node, words = command.node or "", without_sudo(command.arguments)
-    if command.configuration_of is not None:
-        return Instruction(Kind.CONFIGURE, node, (command.configuration_of,))
-    if command.withheld:
-        return Refusal(command.withheld)
-    if command.change is not None and command.change.operation in _EDITS:
-        # where it stands in the file is for people
-        return Instruction(Kind.EDIT, node, words[1:], change=replace(command.change, line=0, old=""))
-    if words[:1] == (EDITOR,):
-        return Refusal(f"edit {' and '.join(words[1:])} by hand")
-    if not words or (words[0] in _LOOKS and not command.then):
-        return None
-    if words[0] in _SERVICES and command.operation is not None:
-        return Instruction(Kind.SERVICE, node, (words[_SERVICES[words[0]]],))
-    if words[:3] == _WAIT:
-        return Instruction(Kind.WAIT, arguments=(words[3], words[words.index("--wait") + 1]))
-    if words[0] == "sleep":
-        return Instruction(Kind.PAUSE, arguments=words[1:2])
-    return _changing(command, node, words)
-
-
-def _changing(command: Command, node: str, words: tuple[str, ...]) -> Instruction | Refusal:
-    """Translate a command that changes files, on the host that ``ssh`` names where it does."""
-    if words[0] == "ssh" and not command.pipe:
-        node, words = words[1], without_sudo(words[2:])
-    if words[:1] not in {(name,) for name in _CHANGES} or command.then or command.input:
-        return Refusal(f"do this by hand: {command.comment or words[0]}")
-    if not command.pipe:
-        return Instruction(Kind.RUN, node, words)
-    other, reading = node, without_sudo(command.pipe)
-    if reading[0] == "ssh":
-        other, reading = reading[1], without_sudo(reading[2:])
-    return Instruction(Kind.SEND, node, words, other, reading)
+def _decoded(text: str) -> tuple[_Executable, ...]:
+    return msgspec.json.decode(text, type=tuple[_Executable, ...])
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    if "instructions" not in parameters:
-        return Refusal(parameters.get("refused", "the proposal has no instructions"))
-    every = msgspec.json.decode(parameters["instructions"], type=tuple[Instruction, ...])
-    unknown = [name for each in every for name in (each.node, each.other) if name and cluster.node(name) is None]
+    if "steps" not in parameters:
+        return Refusal(parameters.get("refused", "the remedy has no steps"))
+    every = _decoded(parameters["steps"])
+    # a node that is only copied from keeps running, also during an undo
+    nodes = tuple(
+        dict.fromkeys(filter(None, (each.to if isinstance(each, CopyFiles) else each.node for each in every)))
+    )
+    unknown = [name for name in (*nodes, *(each.node for each in every)) if name and cluster.node(name) is None]
     if unknown:
         return Refusal(f"{unknown[0]} is not a node of the cluster")
-    # a node that is only copied from keeps running, also during an undo
-    changed = (each.other or each.node for each in every if each.kind is not Kind.RUN or each.arguments[0] != "cp")
-    nodes = tuple(dict.fromkeys(filter(None, changed)))
     running = [node.name for node in cluster.nodes if node.is_up]
-    services = ((Operation(each.arguments[0]), each.node) for each in every if each.kind is Kind.SERVICE)
-    lost = Holdings(cluster).lost_in_turn(services)
+    lost = Holdings(cluster).lost_in_turn((each.operation, each.node) for each in every if each.operation and each.node)
     risk = Risk.DESTRUCTIVE if any(isinstance(each, OnlyCopy) for each in lost) else Risk(parameters["risk"])
     costs = (f"loses {each.words}" if isinstance(each, OnlyCopy) else danger_words(each) for each in lost)
     return (
         Step(
             action=PROCEDURE,
             parameters=(
-                ("instructions", parameters["instructions"]),
                 ("nodes", ",".join(nodes)),
                 ("running", ",".join(name for name in running if name in nodes)),
+                ("steps", parameters["steps"]),
             ),
             title=parameters["title"],
             where=", ".join(nodes) or "the cluster",
-            changes=(*_described(every), *costs),
+            changes=(
+                *(f"{each.node}: {text}" if each.node else text for each in every for text in _words(each)),
+                *costs,
+            ),
             risk=risk,
             confirm=nodes[0] if risk is Risk.DESTRUCTIVE else "",
         ),
     )
 
 
-def _described(every: Iterable[Instruction]) -> Iterator[str]:
-    for each in every:
-        words = " ".join(each.arguments)
-        if each.kind is Kind.SERVICE:
-            yield f"{each.node}: {words} Symphony"
-        elif each.kind is Kind.CONFIGURE:
-            yield f"{each.node}: copy symphony.config and nats.config from {words}, but keep its own name and addresses"
-        elif change := each.change:
-            yield f"{each.node}: {words}: {change.operation} {change.key} {change.value}"
-        elif each.kind is Kind.SEND:
-            yield f"{each.node}: {words} | {each.other}: {' '.join(each.reading)}"
-        elif each.kind is Kind.RUN:
-            yield f"{each.node}: {words}"
-        elif each.kind is Kind.WAIT:
-            yield f"wait up to {each.arguments[1]} until {each.arguments[0]} finds no problem"
+def _marked(path: str | Aside, mark: str = "STEP") -> str:
+    return path.marked(mark) if isinstance(path, Aside) else path
+
+
+def _words(step: _Executable) -> Iterator[str]:
+    """Yield the description of a step for the plan."""
+    if isinstance(step, Stop | Start | Restart):
+        yield f"{'start' if isinstance(step, Start) else step.operation} Symphony"
+    elif isinstance(step, Move):
+        yield f"move {step.path} to {_marked(step.target)}"
+    elif isinstance(step, CopyFiles):
+        what = f"{', '.join(step.members)} in " if step.members else ""
+        yield f"copy {what}{_marked(step.path)} to {_marked(step.target)} on {step.to}"
+    elif isinstance(step, CopyConfiguration):
+        yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
+    elif isinstance(step, Edit) and (change := step.change):
+        yield f"{step.files[0]}: {change.operation} {change.key} {change.value}"
+    elif isinstance(step, Wait):
+        yield f"wait up to {step.minutes}m until {step.codes} finds no problem"
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
-    text = step["instructions"].replace(f".before-{_STEP}", f".before-{action_io.mark}")
-    every = msgspec.json.decode(text, type=tuple[Instruction, ...])
-    if all(each.kind is Kind.WAIT for each in every):
+    every = _decoded(step["steps"])
+    if all(isinstance(each, Wait) for each in every):
         for each in every:
             await _execute(each, {}, action_io)
         return "the servers repaired it by themselves"
@@ -219,7 +166,7 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     has_started = False
     try:
         for each, files in zip(every, contents, strict=True):
-            has_started |= each.kind is Kind.SERVICE and each.arguments != ("stop",)
+            has_started |= isinstance(each, Start | Restart)
             await _execute(each, files, action_io)
     except DoctorError as error:
         if has_started:
@@ -229,17 +176,17 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     return f"{len(replaced)} files and directories were replaced; the old ones are kept"
 
 
-async def _contents(every: Sequence[Instruction], action_io: ActionIO) -> list[Mapping[str, bytes]]:
-    """Return the files that each instruction writes, by path."""
-    replaced = frozenset(each.node for each in every if each.kind is Kind.CONFIGURE)
+async def _contents(every: Sequence[_Executable], action_io: ActionIO) -> list[Mapping[str, bytes]]:
+    """Return the files that each step writes, by path."""
+    replaced = frozenset(each.node or "" for each in every if isinstance(each, CopyConfiguration))
     found: list[Mapping[str, bytes]] = []
-    latest: dict[tuple[str, str], bytes] = {}
+    latest: dict[tuple[str | None, str], bytes] = {}
     for each in every:
-        if each.kind is Kind.CONFIGURE:
-            found.append(await action_io.configuration(each.node, each.arguments[0], replaced))
-        elif each.change is not None:
-            node = action_io.node(each.node)
-            path = node.path(each.arguments[0])
+        if isinstance(each, CopyConfiguration):
+            found.append(await action_io.configuration(each.node or "", each.source, replaced))
+        elif isinstance(each, Edit) and each.change is not None:
+            node = action_io.node(each.node or "")
+            path = node.path(each.files[0])
             content = latest.get((each.node, path)) or await node.read(path)
             if content is None:
                 raise RepairRefused(f"{path} no longer exists")
@@ -251,24 +198,21 @@ async def _contents(every: Sequence[Instruction], action_io: ActionIO) -> list[M
 
 
 async def _replaced(
-    every: Iterable[Instruction], contents: Iterable[Mapping[str, bytes]], action_io: ActionIO
+    every: Iterable[_Executable], contents: Iterable[Mapping[str, bytes]], action_io: ActionIO
 ) -> tuple[Replaced, ...]:
-    """Return what a procedure replaces, each path of a host once: as it is before the first instruction."""
+    """Return what a procedure replaces, each path of a host once: as it is before the first step."""
     found: dict[tuple[str, str], Replaced] = {}
+    mark = action_io.mark
     for each, files in zip(every, contents, strict=True):
-        name = each.other or each.node
-        if each.kind is Kind.RUN and each.arguments[0] == "mv":
+        name = each.to if isinstance(each, CopyFiles) else each.node or ""
+        new = {path: f"{path}.before-{mark}" for path in files}
+        if isinstance(each, Move):
             node = action_io.node(name)
-            *paths, target = (word for word in each.arguments[1:] if not word.startswith("-"))
-            for path in map(node.path, paths):
-                kept = f"{target}{path.rpartition('/')[2]}" if target.endswith("/") else target
-                found.setdefault((node.host, path), Replaced(name, path, node.path(kept)))
-            continue
-        new = {path: f"{path}.before-{action_io.mark}" for path in files}
-        if each.kind is Kind.SEND or (each.kind is Kind.RUN and each.arguments[0] == "cp"):
-            target = each.reading[each.reading.index("-C") + 1] if each.reading else each.arguments[-1]
-            path = action_io.node(name).path(target)
-            new[path] = f"{path}.copy-{action_io.mark}"
+            path = node.path(each.path)
+            found.setdefault((node.host, path), Replaced(name, path, node.path(_marked(each.target, mark))))
+        elif isinstance(each, CopyFiles):
+            path = action_io.node(name).path(_marked(each.target, mark))
+            new[path] = f"{path}.copy-{mark}"
         for path, kept in new.items():
             node = action_io.node(name)
             if (node.host, path) not in found:
@@ -276,26 +220,43 @@ async def _replaced(
     return tuple(found.values())
 
 
-async def _execute(each: Instruction, files: Mapping[str, bytes], action_io: ActionIO) -> None:
-    if each.kind is Kind.WAIT:
-        checks, within = each.arguments
-        await action_io.until_healthy(checks.split(","), duration(within) or 0.0)
+async def _execute(step: _Executable, files: Mapping[str, bytes], action_io: ActionIO) -> None:
+    if isinstance(step, Wait):
+        await action_io.until_healthy(step.codes.split(","), step.minutes * 60.0)
         return
-    if each.kind is Kind.PAUSE:
-        await asyncio.sleep(float(each.arguments[0]))
+    if isinstance(step, Pause):
+        await asyncio.sleep(step.seconds)
         return
-    node = action_io.node(each.node)
-    if each.kind is Kind.SERVICE:
-        for verb in ("stop", "start") if each.arguments == ("restart",) else each.arguments:
-            await node.control(verb)
-    elif each.kind is Kind.SEND:
-        await action_io.send(each.node, each.arguments, each.other, each.reading)
-    elif each.kind is Kind.RUN and each.arguments[0] == "cp":
-        await node.copy(*map(node.path, each.arguments[-2:]))
-    elif each.kind is Kind.RUN:
-        await node.execute(each.arguments)
-    for path, content in files.items():
-        await node.write(path, content, f"{path}.before-{action_io.mark}")
+    node = action_io.node(step.node or "")
+    match step:
+        case Stop() | Start() | Restart():
+            for verb in {Stop: ("stop",), Start: ("start",), Restart: ("stop", "start")}[type(step)]:
+                await node.control(verb)
+        case Move():
+            target = node.path(_marked(step.target, action_io.mark))
+            await node.execute(("mkdir", "-p", posixpath.dirname(target)))
+            await node.execute(("mv", "-T", node.path(step.path), target))
+        case MakeDirectory():
+            await node.execute(("mkdir", "-p", node.path(step.path)))
+        case CopyFiles():
+            await _copy(step, action_io)
+        case CopyConfiguration() | Edit():
+            for path, content in files.items():
+                await node.write(path, content, f"{path}.before-{action_io.mark}")
+        case _:
+            assert_never(step)
+
+
+async def _copy(step: CopyFiles, action_io: ActionIO) -> None:
+    node, other = action_io.node(step.node or ""), action_io.node(step.to)
+    path, target = node.path(_marked(step.path, action_io.mark)), other.path(_marked(step.target, action_io.mark))
+    if not step.members:
+        if node.host == other.host:
+            await node.copy(path, target)
+            return
+        await other.execute(("mkdir", "-p", target))
+    pack = ("tar", "-C", path, "-c", *tar_members(step.members))
+    await action_io.send(step.node or "", pack, step.to, ("tar", "-C", target, "-xp"))
 
 
 async def _put_back(

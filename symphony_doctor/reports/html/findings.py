@@ -8,52 +8,20 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.finding import EvidenceEntry, Remedy, Risk, Severity
+from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.overview import NodeState, Overview
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports._problems import Problem, place_of, problems_of
+from symphony_doctor.reports._problems import Problem, Repair, place_of, problems_of
 from symphony_doctor.reports._words import ago, listing, one_line, paragraphs
 
 _MOST_ROWS: Final = 6
 """Lines of evidence that are seen before more of them are asked for."""
 
-_MOST_SINGLE: Final = 12
 """Commands of one repair that each have a button of their own."""
 
 
 _MOST_ITEMS: Final = 5_000
 """Findings of one rule that a problem lists: a page with a hundred thousand would not open."""
-
-
-class Line(Struct, frozen=True):
-    """A command exactly as it is to be typed; a comment heads those that follow."""
-
-    text: str
-
-    @property
-    def is_comment(self) -> bool:
-        """Tell whether it is for the reader alone."""
-        return self.text.startswith("#")
-
-
-class Repair(Struct, frozen=True):
-    """A way to repair; ``caution`` is empty where nothing can go wrong."""
-
-    title: str
-    caution: str
-    commands: tuple[Line, ...]
-
-    @property
-    def together(self) -> str:
-        """Return all commands as one text, where they belong together: a comment heads an alternative."""
-        if len(self.commands) < 2 or any(command.is_comment for command in self.commands):  # noqa: PLR2004
-            return ""
-        return "\n".join(command.text for command in self.commands)
-
-    @property
-    def is_long(self) -> bool:
-        """Tell whether there are too many commands for a button each."""
-        return len(self.commands) > _MOST_SINGLE
 
 
 class Item(Struct, frozen=True):
@@ -163,7 +131,7 @@ class _Nodes:
             cases=() if single else tuple(map(self._item, problem.roots[:_MOST_ITEMS])),
             case_count=0 if single else len(problem.roots),
             since=_since(problem, self._overview, self._now),
-            repairs=_repairs(remedy for root in problem.roots for remedy in root.finding.remedies),
+            repairs=problem.repairs,
             rows=rows[:_MOST_ROWS],
             more_rows=rows[_MOST_ROWS:],
             concerned=frozenset(one_line(name) for root in problem.roots for name in root.finding.nodes),
@@ -199,20 +167,6 @@ def _by_code(explained: Iterable[ReportedFinding]) -> Iterator[list[ReportedFind
     for item in explained:
         by_code.setdefault((-item.severity, item.code), []).append(item)
     yield from (by_code[key] for key in sorted(by_code, key=lambda key: key[0]))
-
-
-def _repairs(remedies: Iterable[Remedy]) -> tuple[Repair, ...]:
-    merged: dict[tuple[str, Risk], dict[tuple[str, ...], None]] = {}
-    for remedy in remedies:
-        merged.setdefault((remedy.title, remedy.risk), {})[remedy.lines] = None
-    return tuple(
-        Repair(
-            title=one_line(title),
-            caution="" if risk is Risk.SAFE else str(risk),
-            commands=tuple(Line(line) for block in blocks for line in block),
-        )
-        for (title, risk), blocks in merged.items()
-    )
 
 
 def _since(problem: Problem, overview: Overview, now: float) -> str:

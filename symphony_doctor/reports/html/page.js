@@ -104,7 +104,7 @@ async function copy(text) {
 
 function copyButtons() {
   for (const button of document.querySelectorAll("button.copy")) {
-    const source = button.dataset.copies ? button.closest(".repair") : button.closest(".command");
+    const source = button.closest(".command");
     const said = button.textContent;
     button.addEventListener("click", async () => {
       const text = Array.from(source.querySelectorAll("code"), (code) => code.textContent).join("\n");

@@ -6,7 +6,6 @@ A pipe gets the same lines without colours. Everything from the cluster has pass
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
 from typing import Final, TypeAlias
 
 from rich.cells import cell_len
@@ -228,8 +227,7 @@ class _Page:
         repairs, left = foremost(problem.repairs) if problem.cases and not verbose else (problem.repairs, 0)
         self._repairs(repairs, verbose=verbose)
         if left:
-            fix = ", --fix runs them all" if all(each.is_fixed for each in problem.repairs if each.is_first) else ""
-            self.wrap([(f"and the same for {plural(left, 'more finding')} (-v lists them{fix})", "")], indent=2)
+            self.wrap([(f"and the same for {plural(left, 'more finding')} (-v lists them)", "")], indent=2)
 
     def _evidence(self, evidence: Iterable[EvidenceEntry]) -> None:
         # "up: its server responds" is what was expected, too
@@ -253,9 +251,23 @@ class _Page:
             caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
             label = "Fix: " if repair.is_first else "Otherwise: "
             self.wrap([(label, "bold green"), (repair.title, ""), *caution], indent=2, hanging=2)
-            if repair.is_first or verbose:
-                for command in repair.commands if verbose else chain.from_iterable(repair.short):
-                    self.add(("    ", ""), (command, "dim" if command.startswith("#") else "cyan"))
+            for command in repair.fix_commands:
+                self.add(("    ", ""), (command, "cyan"))
+            if repair.by_hand and (repair.is_first or verbose):
+                self._by_hand(repair, verbose=verbose)
+
+    def _by_hand(self, repair: Repair, *, verbose: bool) -> None:
+        label = ("Or by hand:" if repair.fix_commands else "By hand:", "bold")
+        if repair.is_long and not verbose:
+            self.wrap([label, (f" {repair.length} steps; -v shows them", "")], indent=2)
+            return
+        if repair.fix_commands:
+            self.wrap([label], indent=2)
+        for block in repair.blocks:
+            if block.text:
+                self.wrap([(block.text, "")], indent=4)
+            for line in block.lines:
+                self.add(("      " if block.text else "    ", ""), (line, "cyan"))
 
     def checks(self, report: Report) -> None:
         """Add every check with its outcome and time."""

@@ -16,7 +16,7 @@ Plant = Callable[[str], str]
 """Returns the text for a field, which is named as ``Class.field``."""
 
 
-def planted(kind: Any, plant: Plant, choice: int = 0, field: str = "") -> Any:  # noqa: ANN401 - whatever the model has
+def planted(kind: Any, plant: Plant, choice: int = 0, field: str = "") -> Any:
     """Return a value of a type: of lists one of each kind, else the kind of that number."""
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in {Union, types.UnionType}:

@@ -94,7 +94,7 @@ EVERY = (
 
 
 @cache
-def anything(kind: Any) -> st.SearchStrategy[Any]:  # noqa: ANN401 - a type, or what annotations make of types
+def anything(kind: Any) -> st.SearchStrategy[Any]:
     """Draw any value of a type of the model, whatever it means."""
     made: Any = get_origin(kind) or kind
     if made in {Union, UnionType}:

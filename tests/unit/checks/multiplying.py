@@ -35,7 +35,7 @@ _OF_A_STREAM = (Assignment, Position, StoredConsumer, Consumer)
 _WITH_LISTS = (Seen, JetStream, Store, MetaStore, UnusedStore, Server)
 
 
-def accounts(item: Any, letters: str) -> Any:  # noqa: ANN401
+def accounts(item: Any, letters: str) -> Any:
     """Copy an account and all that it has."""
     match item:
         case str() if len(item) == 56:
@@ -54,7 +54,7 @@ def accounts(item: Any, letters: str) -> Any:  # noqa: ANN401
     return replace(item, account=accounts(item.account, letters)) if is_owned else None
 
 
-def streams(item: Any, letters: str) -> Any:  # noqa: ANN401
+def streams(item: Any, letters: str) -> Any:
     """Copy a stream within its account."""
     match item:
         case StreamConfig():
@@ -72,7 +72,7 @@ def multiplied(cluster: Cluster, copy: Copy, times: int) -> Cluster:
     """Return the snapshot with so many copies of its ``accounts`` or ``streams``."""
     every = ["".join(chr(ord("A") + number // 26**at % 26) for at in range(3)) for number in range(times)]
 
-    def fields(value: Struct) -> Any:  # noqa: ANN401
+    def fields(value: Struct) -> Any:
         return replace(value, **{name: grown(getattr(value, name)) for name in value.__struct_fields__})
 
     def grown(value: object) -> object:

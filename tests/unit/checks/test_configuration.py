@@ -159,7 +159,7 @@ def test_cf006_fault_names_the_node_to_copy_from(tmp_path: Path) -> None:
     (tree.directory("node1") / "nats.config").unlink()
     (finding,) = found("CF006", tree.cluster())
     assert finding.nodes == ("node1",)
-    assert "node2:symphony.config" in finding.remedies[0].lines[0]
+    assert f"node2:{tmp_path}/node2/symphony.config" in finding.remedies[0].lines[0]
 
 
 def test_cf001_fault_tells_how_to_look_at_the_file(tmp_path: Path) -> None:
@@ -255,7 +255,7 @@ def test_cf001_fault_a_new_machine_gets_the_files_of_another_node(tmp_path: Path
     assert finding.title == "node2 has neither symphony.config nor nats.config"
     remedy = finding.remedies[0]
     assert remedy.title.startswith("If the machine of node2 is new: Copy symphony.config and nats.config from node1")
-    assert "node1:nats.config" in remedy.lines[0]
+    assert f"node1:{tmp_path}/node1/nats.config" in remedy.lines[1]
 
 
 def test_cf006_fault_copies_from_a_node_that_has_an_identity(tmp_path: Path) -> None:

@@ -51,7 +51,7 @@ POD = Pod(
 CODES = ("K8001", "K8002", "K8003", "K8004", "K8005", "K8006")
 
 
-def pods(nodes: int = 3, each: dict[str, Any] | None = None, **first: Any) -> Cluster:  # noqa: ANN401 - fields of a pod
+def pods(nodes: int = 3, each: dict[str, Any] | None = None, **first: Any) -> Cluster:
     """Return a healthy cluster in pods on a machine each, with other fields in ``each`` pod or in the first one."""
     cluster = healthy(nodes)
     for at, node in enumerate(cluster.nodes):

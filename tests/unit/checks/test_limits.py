@@ -24,7 +24,7 @@ def config_of(cluster: Cluster, name: str) -> NatsConfig:
     return node.nats_config.get()
 
 
-def with_config(cluster: Cluster, name: str, /, **fields: Any) -> Cluster:  # noqa: ANN401 - fields of many types
+def with_config(cluster: Cluster, name: str, /, **fields: Any) -> Cluster:
     return changed(cluster, name, nats_config=Seen(replace(config_of(cluster, name), **fields), "nats.config"))
 
 

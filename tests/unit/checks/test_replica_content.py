@@ -54,7 +54,7 @@ def test_js016_fault_two_nodes_were_restored_from_a_backup() -> None:
     assert finding.title == f"Stream {BUCKET} has different messages on node3 than on the leader"
     assert finding.detail.startswith("Do not restart node1. The replica on node3 could become the leader")
     lines = finding.remedies[0].lines
-    assert any(each.startswith("sudo mv /node3/storage/jetstream/") and "_js_" in each for each in lines)
+    assert any(each.startswith("sudo mv -T /node3/storage/jetstream/") and "_js_" in each for each in lines)
     # who has the longer copy, and has not the newest messages, is no last copy
     assert judge("DL002", OTHER_HISTORY).findings == ()
 

@@ -169,4 +169,4 @@ def test_ui001_what_runs_is_restarted(*, up: bool, verb: str) -> None:
     """To start a service whose server runs does nothing."""
     running = Seen(Running(up=up, how="as its server says"), "VARZ")
     finding = only("UI001", changed(healthy(), "node2", ui=REFUSED, running=running))
-    assert finding.remedies[0].lines[1] == f"sudo systemctl {verb} symphony"
+    assert finding.remedies[0].lines[0] == f"sudo systemctl {verb} symphony"

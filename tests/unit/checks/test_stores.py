@@ -44,7 +44,7 @@ def complaining(kind: LogKind, about: str, *, ago: float) -> Cluster:
     ("problem", "title", "command"),
     [
         ("too many open files", "too many open files", "sudo systemctl edit symphony"),
-        ("permission denied", "permission denied", "sudo chown -R --reference="),
+        ("permission denied", "permission denied", "sudo chown -R --reference "),
         ("read-only file system", "the file system is read-only", "findmnt --target /node2/storage/jetstream"),
         ("input/output error", "the disk has input/output errors", "sudo dmesg --level=err"),
         ("stale NFS file handle", "its NFS mount is stale", "findmnt --target /node2/storage/jetstream"),

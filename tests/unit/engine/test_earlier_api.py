@@ -183,7 +183,7 @@ class Files:
         return f"{path}.before"
 
 
-def action(folder: Path, names: str, wait: str) -> Any:  # noqa: ANN401 - it gets a stand-in
+def action(folder: Path, names: str, wait: str) -> Any:
     (folder / "site.py").write_text(ACTION.format(names=names, wait=wait))
     loaded = load_actions([directory_provider(folder)])
     assert loaded.broken == ()

@@ -13,6 +13,7 @@ from symphony_doctor.model.jetstream import MetaStore
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
 from symphony_doctor.safety.refusal import operations
+from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.testing import SYSTEM, changed, healthy, installed_checks
 
 NODES = ("node1", "node2", "node3")
@@ -60,4 +61,4 @@ def test_what_is_unknown_is_a_condition() -> None:
 def test_operations_by_what_they_do() -> None:
     start = Command(("a",), "node1", operation=Operation.START)
     remedy = Remedy("t", (start, replace(start, node="node2"), Command(("b",), operation=Operation.REMOVE, target="X")))
-    assert operations(remedy.commands) == {Operation.START: ("node1", "node2"), Operation.REMOVE: ("X",)}
+    assert operations(typed(remedy.commands)) == {Operation.START: ("node1", "node2"), Operation.REMOVE: ("X",)}

@@ -159,7 +159,7 @@ UNKNOWN: dict[str, Any] = {
 }  # fmt: skip
 
 
-def planted(value: Any, secret: Any) -> Any:  # noqa: ANN401 - any JSON
+def planted(value: Any, secret: Any) -> Any:
     if isinstance(value, dict):
         return {key: planted(part, secret) for key, part in value.items()}
     return [planted(part, secret) for part in value] if isinstance(value, list) else secret

@@ -21,7 +21,7 @@ BLOCKS = re.findall(r"```toml\n(.*?)```", (DOCS / "inventory.md").read_text(), r
 def by_schema(text: str) -> None:
     """Validate as an editor does, which sees a day as a text."""
 
-    def plain(value: Any) -> Any:  # noqa: ANN401 - whatever TOML has
+    def plain(value: Any) -> Any:
         if isinstance(value, dict):
             return {key: plain(each) for key, each in value.items()}
         if isinstance(value, list):

@@ -84,7 +84,7 @@ def parts(header: object, claims: object, seed: str, *, version: int = 2) -> str
     return f"{head}.{body}.{part(nkey.sign(seed, signed.encode()))}"
 
 
-def made(**changes: Any) -> str:  # noqa: ANN401 - whatever JSON holds
+def made(**changes: Any) -> str:
     """Give an operator whose claims were changed after the fact, well signed."""
     seed, public = keys(Kind.OPERATOR)
     claims = {"sub": public, "iss": public, "nats": {"type": "operator", "version": 2}}
@@ -94,7 +94,7 @@ def made(**changes: Any) -> str:  # noqa: ANN401 - whatever JSON holds
 class Trust:
     """An operator, an account and a user, with signing keys on both levels."""
 
-    def __init__(self, *, strict: bool = False, **account: Any) -> None:  # noqa: ANN401
+    def __init__(self, *, strict: bool = False, **account: Any) -> None:
         self.operator_seed, operator = keys(Kind.OPERATOR)
         self.operator_key_seed, operator_key = keys(Kind.OPERATOR)
         self.account_seed, self.account_public = keys(Kind.ACCOUNT)
@@ -111,7 +111,7 @@ class Trust:
         self.account_claims = jwt_make.account_claims(self.account_public, "A", signing_keys=[key, entry], **account)
         self.account = decode(jwt_make.encode(self.account_claims, self.operator_key_seed, issued_at=NOW))
 
-    def user(self, seed: str, **claims: Any) -> Jwt:  # noqa: ANN401
+    def user(self, seed: str, **claims: Any) -> Jwt:
         public = keys(Kind.USER)[1]
         return decode(jwt_make.encode(jwt_make.user_claims(public, "U", **claims), seed, issued_at=NOW))
 

@@ -38,7 +38,7 @@ def flat(config: dict[str, Any]) -> tuple[tuple[str, str], ...]:
     return canonical(config, mask)
 
 
-def changed(**changes: Any) -> bytes:  # noqa: ANN401 - whatever JSON holds
+def changed(**changes: Any) -> bytes:
     return json.dumps({**json.loads(WRITTEN), **changes}).encode()
 
 

@@ -274,7 +274,7 @@ def test_a_password_in_a_url_leaves_the_rest_readable() -> None:
         ("tls.min_version", "1.2"),
     ],
 )
-def test_what_is_no_secret_stays(key: str, value: Any) -> None:  # noqa: ANN401 - any JSON
+def test_what_is_no_secret_stays(key: str, value: Any) -> None:
     own = Identity().operator if value == "PUBLIC KEY" else value
     nested = own
     for name in reversed(key.split(".")):

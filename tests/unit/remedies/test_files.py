@@ -105,7 +105,7 @@ class Accident:
         return self._left < 0
 
     def on(self, call: Callable[..., Any]) -> Callable[..., Any]:
-        def called(*arguments: Any, **named: Any) -> Any:  # noqa: ANN401 - any call
+        def called(*arguments: Any, **named: Any) -> Any:
             self._left -= 1
             happens = self._left == -1
             if happens and not self._after:

@@ -57,7 +57,7 @@ class Joining:
         """streams that clients create after the plan"""
 
         class Offline(Site):
-            def __init__(self, nodes, record, file, _access, tell, **more) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001, ANN003
+            def __init__(self, nodes, record, file, _access, tell, **more) -> None:  # type: ignore[no-untyped-def]
                 super().__init__(nodes, record, file, None, tell, **more)
 
             @asynccontextmanager

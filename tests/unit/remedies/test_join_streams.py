@@ -128,7 +128,7 @@ def test_input_that_ends_early_replaces_no_file(tmp_path: Path, monkeypatch: pyt
     """The shell on a node outlives a doctor that is killed."""
     run = NodeShell.run
 
-    async def cut_off(shell: NodeShell, script: str, *arguments: str, **options: Any) -> bytes:  # noqa: ANN401
+    async def cut_off(shell: NodeShell, script: str, *arguments: str, **options: Any) -> bytes:
         return await run(shell, script, *arguments, **{**options, "data": options["data"][:1024]})
 
     monkeypatch.setattr(NodeShell, "run", cut_off)

@@ -417,7 +417,7 @@ def test_a_plan_describes_steps_that_are_alike_once() -> None:
         for name, risk in (("A", Risk.SAFE), ("B", Risk.SAFE), ("C", Risk.DISRUPTIVE))
         for step in [Step("x", (), f"Scale {name}", "alice", ("1 -> 3",), risk)]
     )
-    assert plan_text(Plan("p", steps, ())).splitlines() == [
+    assert plan_text(Plan("p", steps, ()), render=tuple).splitlines() == [
         "Plan p: 3 steps", "",
         "p-A Scale A", "    for:   JS001 A has 1 replica", "    where: alice", "    then:  1 -> 3",
         "p-B Scale B", "",

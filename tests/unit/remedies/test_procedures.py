@@ -16,15 +16,16 @@ from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, Step
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MoveAside, OkToStop
 from symphony_doctor.remedies.actions import procedure as actions
-from symphony_doctor.remedies.actions.procedure import Instruction, instructions, is_procedure, parameters_of, procedure
+from symphony_doctor.remedies.actions.procedure import is_procedure, parameters_of, procedure
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import StepIO
 from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import healthy
 
 NAMES = ("node1", "node2")
-MARK = "20261221-120000"
 
 
 def stop(node: str) -> Command:
@@ -41,7 +42,7 @@ def edit(change: SettingChange | None) -> Command:
 
 MOVE_STORE = (
     stop("node2"),
-    Command(("sudo", "mv", "-T", "storage", f"storage.before-{MARK}"), "node2"),
+    MoveAside("storage", Aside("storage"), node="node2"),
     Command(("sudo", "cp", "-a", "../node1/storage", "storage"), "node2"),
     edit(SettingChange("jetstream.store_dir", "set", "other")),
     edit(SettingChange("cluster.routes", "remove", "nats://h:2")),
@@ -52,9 +53,9 @@ MOVE_STORE = (
 class Nodes:
     """Two directories, and a service that writes down what it is told."""
 
-    def __init__(self, root: Path, service: str) -> None:
+    def __init__(self, root: Path, service: str, mark: str = "s-1") -> None:
         self.root = root
-        for name in NAMES:
+        for name in NAMES if mark == "s-1" else ():
             (root / name / "storage").mkdir(parents=True)
             (root / name / "storage" / "data").write_text(name)
             (root / name / "nats.config").write_text(
@@ -65,7 +66,7 @@ class Nodes:
         }
         self.before: Mapping[str, Any] = {}
         self.step_io = StepIO(
-            None, record=self.record, copy=lambda _: root, folders=(), mark="s-1", seconds=1.0, shells=shells
+            None, record=self.record, copy=lambda _: root, folders=(), mark=mark, seconds=1.0, shells=shells
         )
 
     def record(self, before: Mapping[str, object]) -> None:
@@ -84,7 +85,7 @@ def run(work: Awaitable[str]) -> str:
 
 
 def planned(*commands: Command) -> Step:
-    remedy = Remedy("Move the store", commands, Risk.DISRUPTIVE)
+    remedy = with_procedure(Remedy("Move the store", commands, Risk.DISRUPTIVE))
     assert is_procedure(remedy)
     steps = procedure.plan(parameters_of(remedy), healthy(3))
     assert not isinstance(steps, Refusal), steps
@@ -110,8 +111,8 @@ def test_a_procedure_is_carried_out_and_put_back_exactly(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     "copy",
     [
-        Command(("sudo", "cp", "-a", "storage", "../node2/storage"), "node1"),
-        Command(("tar", "-c", "storage"), "node1", pipe=("ssh", "node2", "tar", "-C", ".", "-x")),
+        CopyFiles("storage", "node2", "storage", node="node1"),
+        CopyFiles(".", "node2", ".", ("storage",), node="node1"),
     ],
 )
 def test_a_node_that_is_only_copied_from_is_not_stopped_by_an_undo(copy: Command) -> None:
@@ -125,11 +126,11 @@ def test_a_procedure_that_is_killed_at_any_moment_is_put_back_exactly(
 ) -> None:
     """Also where another node of the same machine makes the copy, and where the undo runs twice."""
     nodes = Nodes(tmp_path, "true")
-    copy = Command(("sudo", "cp", "-a", "storage", "../node2/storage"), "node1")
+    copy = CopyFiles("storage", "node2", "storage", node="node1")
     step = planned(*MOVE_STORE[:2], copy, *MOVE_STORE[3:])
     before, execute, left = nodes.files(), actions._execute, [done]
 
-    async def killed(each: Instruction, files: Mapping[str, bytes], action_io: ActionIO) -> None:
+    async def killed(each, files: Mapping[str, bytes], action_io: ActionIO) -> None:
         if not left[0]:
             raise KeyboardInterrupt
         left[0] -= 1
@@ -147,15 +148,15 @@ def test_a_procedure_that_is_killed_at_any_moment_is_put_back_exactly(
 def test_files_that_are_moved_into_a_directory_come_back_and_the_directory_stays(tmp_path: Path) -> None:
     nodes = Nodes(tmp_path, "true")
     before = nodes.files()
-    kept = f"aside.before-{MARK}"
+    kept = "aside"
     move = Command(("sudo", "mv", "nats.config", "storage/data", f"{kept}/"), "node2")
     step = planned(Command(("sudo", "mkdir", "-p", kept), "node2"), move)
     run(procedure.apply(step, nodes.step_io))
-    assert nodes.files()["node2/aside.before-s-1/data"] == "node2"
+    assert nodes.files()["node2/aside/data"] == "node2"
     assert procedure.undo is not None
     run(procedure.undo(step, nodes.before, nodes.step_io))
     assert nodes.files() == before
-    assert (tmp_path / "node2" / "aside.before-s-1").is_dir()
+    assert (tmp_path / "node2" / "aside").is_dir()
 
 
 def test_a_node_that_does_not_start_after_an_undo_keeps_no_other_from_starting(tmp_path: Path) -> None:
@@ -216,9 +217,24 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
     [
         (edit(None), "edit nats.config by hand"),
         (edit(SettingChange("port")), "edit nats.config by hand"),
-        (Command(("sudo", "rm", "-r", "storage"), "node2"), "do this by hand: rm"),
-        (Command(("nats", "stream", "rm", "S", "-f")), "do this by hand: nats"),
+        (Command(("sudo", "rm", "-r", "storage"), "node2"), "one of its commands needs a person"),
+        (Command(("nats", "stream", "rm", "S", "-f")), "one of its commands needs a person"),
+        (ByHand(heading="Copy the other streams"), "do this by hand: Copy the other streams"),
+        (OkToStop(("node1",), refusal="Do not stop node1 yet"), "Do not stop node1 yet"),
     ],
 )
 def test_what_only_a_person_can_do_makes_all_of_it_one_for_people(command: Command, reason: str) -> None:
-    assert instructions((stop("node2"), command, start("node2"))) == Refusal(reason)
+    remedy = with_procedure(Remedy("Do it", (stop("node2"), command, start("node2"))))
+    assert procedure.plan(parameters_of(remedy), healthy(3)) == Refusal(reason)
+
+
+def test_the_undo_of_a_second_repair_restores_the_state_before_that_one(tmp_path: Path) -> None:
+    nodes, step = Nodes(tmp_path, "true"), planned(*MOVE_STORE[:3], start("node2"))
+    run(procedure.apply(step, nodes.step_io))
+    (tmp_path / "node2" / "storage" / "data").write_text("newer")
+    before = nodes.files()
+    again = Nodes(tmp_path, "true", mark="s-2")
+    run(procedure.apply(step, again.step_io))
+    assert again.files()["node2/storage.before-s-1/data"] == "node2"
+    run(procedure.undo(step, again.before, again.step_io))
+    assert {path: text for path, text in again.files().items() if ".undone" not in path} == before

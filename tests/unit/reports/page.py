@@ -28,7 +28,7 @@ from symphony_doctor.testing import installed_checks
 from .builder import ACCOUNT, AT
 
 
-def read(report: Report) -> Any:  # noqa: ANN401 - lxml says not of which type an element is
+def read(report: Report) -> Any:
     return html.fromstring(to_html(report))
 
 
@@ -36,11 +36,11 @@ def of(cluster: Cluster) -> Report:
     return diagnose(installed_checks(), cluster)
 
 
-def words(element: Any) -> str:  # noqa: ANN401
+def words(element: Any) -> str:
     return " ".join(element.text_content().split())
 
 
-def texts(root: Any, path: str) -> list[str]:  # noqa: ANN401
+def texts(root: Any, path: str) -> list[str]:
     return [words(element) for element in root.xpath(path)]
 
 

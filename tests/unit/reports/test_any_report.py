@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from symphony_doctor.model.report import Report
+from symphony_doctor.reports._problems import problems_of
 from symphony_doctor.reports.text.screen import to_screen
 
 from .strategies import reports
@@ -17,9 +18,10 @@ ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 
 
 def root_commands(report: Report, verbosity: int) -> set[str]:
-    """Return the lines of the first remedy of each root finding, of all of them with -v."""
-    remedies = [each for root in report.roots for each in root.finding.remedies[: None if verbosity else 1]]
-    return {command for remedy in remedies for command in remedy.lines}
+    """Return the commands of the first remedy of each root finding if they are few, with -v those of all."""
+    repairs = [each for problem in problems_of(report, verbose=bool(verbosity)) for each in problem.repairs]
+    shown = repairs if verbosity else [each for each in repairs if each.is_first and not each.is_long]
+    return {line for repair in shown for block in repair.blocks for line in block.lines}
 
 
 @given(reports, st.integers(40, 200))
@@ -33,7 +35,7 @@ def test_a_screen_holds_every_command_on_its_own_line_and_no_control(report: Rep
         assert not CONTROLS.search(text)
         assert text.endswith("\n")
         if verbosity >= 0:
-            assert {f"    {command}" for command in root_commands(report, verbosity)} <= set(lines)
+            assert root_commands(report, verbosity) <= {line.lstrip(" ") for line in lines}
             coloured = ESCAPES.sub("", to_screen(report, width=width, color=True, verbosity=verbosity))
             assert not CONTROLS.search(coloured)
             assert [line.rstrip() for line in coloured.split("\n")] == [line.rstrip() for line in lines]

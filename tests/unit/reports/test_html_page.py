@@ -107,10 +107,16 @@ def test_every_finding_is_there_once_whatever_it_is_folded_under() -> None:
 @pytest.mark.parametrize("report", EVERY)
 def test_commands_are_exactly_what_is_to_be_typed(report: Report) -> None:
     read = page.read(report)
-    shown = [code.text_content() for code in read.xpath(f"//div[{has('commands')}]//code")]
+    assert pasted(report) <= shown_commands(read)
 
-    wanted = [command for root in report.roots for remedy in root.finding.remedies for command in remedy.lines]
-    assert {command for command in wanted if not CONTROLS.search(command)} <= set(shown)
+
+def pasted(report: Report) -> set[str]:
+    remedies = (remedy for root in report.roots for remedy in root.finding.remedies)
+    return {line for remedy in remedies for block in remedy.blocks for line in block.lines}
+
+
+def shown_commands(read) -> set[str]:
+    return {line for code in read.xpath(f"//div[{has('commands')}]//code") for line in code.text_content().split("\n")}
 
 
 def test_what_stands_in_place_of_a_command_has_no_button() -> None:
@@ -120,8 +126,8 @@ def test_what_stands_in_place_of_a_command_has_no_button() -> None:
     (command,) = read.xpath(f"//div[{has('command')}]")
     assert command.xpath(".//code")[0].text_content() == "cat '<b>'"
     assert command.xpath("./button")[0].get("aria-label") == "Copy command: cat '<b>'"
-    (explanation,) = read.xpath(f"//pre[{has('comment')}]")
-    assert explanation.text_content().startswith(r"# No command for 'a\nb': ")
+    explanation = read.xpath(f"//p[{has('comment')}]")[0]
+    assert explanation.text_content().startswith(r"No command for 'a\nb': ")
 
 
 def test_evidence_is_a_table_of_its_four_parts() -> None:
@@ -328,7 +334,7 @@ def test_what_needs_the_script_is_hidden_until_it_runs() -> None:
     read = page.read(page.with_overview(builder.report(*builder.wizard())))
 
     assert read.xpath("//form[not(@hidden)] | //button[not(@hidden) and not(ancestor::form)]") == []
-    assert len(read.xpath(f"//button[{has('copy')}]")) == 4
+    assert len(read.xpath(f"//button[{has('copy')}]")) == 1
 
 
 def test_the_choices_are_what_occurs() -> None:
@@ -346,7 +352,7 @@ def test_many_commands_of_one_repair_have_one_button() -> None:
     read = page.read(builder.report(*scenes.one_replica(*names)))
 
     assert len(read.xpath(f"//button[{has('copy')}]")) == 1
-    assert len(read.xpath(f"//div[{has('long')}]//code")) == 50
+    assert len(read.xpath(f"//div[{has('long')}]//code")[0].text_content().splitlines()) == 50
 
 
 def test_the_search_for_secrets_finds_one_in_the_page() -> None:
@@ -395,8 +401,7 @@ def test_any_report_becomes_a_page_with_every_finding_and_no_control(report: Rep
     assert document.endswith("</html>\n")
     read = page.read(report)
     assert len(read.xpath("//*[@data-finding]")) == len(report.findings)
-    shown = {code.text_content() for code in read.xpath(f"//div[{has('commands')}]//code")}
-    assert {command for root in report.roots for remedy in root.finding.remedies for command in remedy.lines} <= shown
+    assert pasted(report) <= shown_commands(read)
     assert all(Severity[value.upper()] for value in read.xpath("//@data-severity"))
 
 

@@ -10,9 +10,10 @@ from hypothesis import given, settings
 from jsonschema import Draft202012Validator, FormatChecker, ValidationError
 from msgspec.structs import replace
 
-from symphony_doctor.model.command import Command, on_each
+from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.report import NodeCoverage, Report, Status
+from symphony_doctor.model.steps import on_each
 from symphony_doctor.reports.json_v1 import schema, to_json
 
 from . import builder
@@ -117,6 +118,8 @@ def test_the_keys_and_their_order_are_the_contract() -> None:
                     "steps": [
                         {"node": None, "commands": list(builder.account_missing().finding.remedies[0].lines)},
                     ],
+                    "blocks": [{"text": "", "lines": list(builder.account_missing().finding.remedies[0].lines)}],
+                    "fix_command": None,
                 }
             ],
             "docs": "docs/rules.md#ac001",

@@ -230,7 +230,7 @@ def test_a_block_to_paste_has_roots_alone_with_their_first_commands() -> None:
     assert [line.split()[1] for line in lines if line.startswith(("CRITICAL", "ERROR", "WARNING"))] == [
         root.code for root in BROKEN.roots if root.severity > Severity.INFO
     ]
-    command = next(remedy.lines[0] for root in BROKEN.roots for remedy in root.finding.remedies)
+    command = next(remedy.blocks[0].lines[0] for root in BROKEN.roots for remedy in root.finding.remedies)
     assert f"  {command.splitlines()[0]}" in lines
 
 

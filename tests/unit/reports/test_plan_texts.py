@@ -6,10 +6,11 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import Step
-from symphony_doctor.model.command import Command, on_each
+from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.steps import on_each
 from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text
 from symphony_doctor.testing import healthy
 
@@ -19,8 +20,11 @@ def test_an_outcome_is_told_once_and_then_what_is_left_to_people() -> None:
     step = Step("x", (), "Set cluster.name", "nats.config", (), Risk.SAFE, afterwards=restart, waits=True)
     outcome = Outcome(PlannedStep("p-1", "f", "RT001", "wrong", step), Verdict.WRITTEN, "changed nats.config")
     assert outcome_text(outcome) == "p-1 restart pending: Set cluster.name\n    changed nats.config\n"
-    assert afterwards_text((outcome,)).splitlines()[1:] == ["    # on node2", "    sudo systemctl restart symphony"]
-    assert afterwards_text((replace(outcome, verdict=Verdict.REFUSED),)) == ""
+    assert afterwards_text((outcome,), tuple).splitlines()[1:] == [
+        "    On node2:",
+        "      sudo systemctl restart symphony",
+    ]
+    assert afterwards_text((replace(outcome, verdict=Verdict.REFUSED),), tuple) == ""
 
 
 def test_remedies_are_not_repeated_before_the_report() -> None:

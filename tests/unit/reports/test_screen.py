@@ -44,7 +44,7 @@ ERROR  Account alice (AAJH7V…NQ5Z) is missing on node3                     AC0
 
 
 def test_many_findings_with_one_remedy_are_one_screen() -> None:
-    """Each stream needs two commands. Those of four are shown, and no stream gets one of them alone."""
+    """Each stream needs two commands. Those of two are shown, and no stream gets one of them alone."""
     findings = [
         builder.found(
             "JS018",
@@ -60,13 +60,13 @@ def test_many_findings_with_one_remedy_are_one_screen() -> None:
     shown = screen(builder.report(*findings)).splitlines()
     assert len(shown) < LINES + 10
     assert [line.strip() for line in shown if "edit" in line] == [
-        f"edit S{number} {replicas}" for number in range(4) for replicas in (2, 3)
+        f"edit S{number} {rest}" for number in range(2) for rest in ("2 &&", "3")
     ]
-    assert "  and the same for 96 more findings (-v lists them, --fix runs them all)" in shown
+    assert "  and the same for 98 more findings (-v lists them)" in shown
     assert "edit S99 3" in screen(builder.report(*findings), verbosity=1)
 
 
-def test_many_dangerous_remedies_are_all_shown() -> None:
+def test_many_dangerous_remedies_are_shown_all_or_not_at_all() -> None:
     findings = [
         builder.found(
             "XX001",
@@ -77,7 +77,21 @@ def test_many_dangerous_remedies_are_all_shown() -> None:
         )
         for number in range(9)
     ]
-    assert screen(builder.report(*findings)).count("    do ") == 27
+    short = screen(builder.report(*findings))
+    assert "    do " not in short
+    assert "  By hand: 27 steps; -v shows them" in short
+    assert screen(builder.report(*findings), verbosity=1).count("    do ") == 27
+
+
+def test_the_command_of_the_doctor_comes_first_and_a_short_way_by_hand_follows() -> None:
+    def shown(count: int, verbosity: int = 0) -> str:
+        remedy = Remedy("Do", tuple(f"do {each}" for each in range(count)), fix_command="symphony-doctor fix")
+        return screen(builder.report(builder.found("XX001", "x", "X", remedies=(remedy,))), verbosity=verbosity)
+
+    assert "  Fix: Do\n    symphony-doctor fix\n  Or by hand:\n    do 0 &&\n    do 1\n" in shown(2)
+    assert "    do 4\n" in shown(5)
+    assert "  Fix: Do\n    symphony-doctor fix\n  Or by hand: 6 steps; -v shows them\n" in shown(6)
+    assert "    do 5\n" in shown(6, verbosity=1)
 
 
 def test_a_cascade_is_one_screen_too() -> None:
@@ -100,8 +114,8 @@ CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
 
   Fix: Copy symphony.config and nats.config from node1 to node3, then restart it
     (destructive)
-    cp -a /srv/node3/storage /srv/node3/storage.before
-    scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/
+    cp -a /srv/node3/storage /srv/node3/storage.before &&
+    scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
     sudo systemctl restart symphony
 
 1 critical, 6 related findings.
@@ -219,8 +233,8 @@ CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
 
   Fix: Copy symphony.config and nats.config from node1 to node3, then restart it
     (destructive)
-    cp -a /srv/node3/storage /srv/node3/storage.before
-    scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/
+    cp -a /srv/node3/storage /srv/node3/storage.before &&
+    scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
     sudo systemctl restart symphony
 
   check    name                outcome    ms
@@ -330,7 +344,7 @@ def test_a_long_command_is_on_one_line(width: int) -> None:
 def test_a_name_with_a_line_feed_gives_no_line_to_paste() -> None:
     remedy = Remedy("Look at it", ("cat x\ntouch pwned",))
     found = builder.found("XX001", "custom", "It is not there", remedies=(remedy,))
-    assert "  Fix: Look at it\n    # No command for 'cat x\\ntouch pwned': " in screen(builder.report(found))
+    assert "  Fix: Look at it\n    No command for 'cat x\\ntouch pwned': " in screen(builder.report(found))
 
 
 @pytest.mark.parametrize("verbosity", [-1, 0, 1])

@@ -1,7 +1,5 @@
 """The preflight counts as the server does, change after change."""
 
-# ruff: noqa: ANN401
-
 from __future__ import annotations
 
 from typing import Any

@@ -23,7 +23,7 @@ def ask(*errors: str) -> tuple[Evidence[Health], int]:
     asked: list[str] = []
 
     class Server:
-        async def ask(self, *request: Any, **_: Any) -> Evidence[Any]:  # noqa: ANN401 - as Connection.ask is called
+        async def ask(self, *request: Any, **_: Any) -> Evidence[Any]:
             _, _, answer, understand, _ = request
             error = errors[len(asked)]
             asked.append(error)

@@ -28,7 +28,7 @@ class Server:
         self.lost_at = lost_at
         self.offsets: list[int] = []
 
-    async def ask(self, *request: Any, **options: Any) -> Evidence[Any]:  # noqa: ANN401 - as Connection.ask is called
+    async def ask(self, *request: Any, **options: Any) -> Evidence[Any]:
         """Answer one page; the third argument is the type of the answer, the fourth what is made of it."""
         _, _, answer, understand, _ = request
         offset, limit = options["offset"], options["limit"]
@@ -46,7 +46,7 @@ class Server:
 class OldServer(Server):
     """A server before 2.11.2: it sorts its accounts only if the offset is not 0. Each stream has a consumer."""
 
-    async def ask(self, *request: Any, **options: Any) -> Evidence[Any]:  # noqa: ANN401
+    async def ask(self, *request: Any, **options: Any) -> Evidence[Any]:
         _, _, answer, understand, _ = request
         offset = options.get("offset", 0)
         names = [options["account"]] if "account" in options else self.names[offset:] if offset else self.names[::-1]

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from symphony_doctor.model.command import EDITOR, Command, Operation, on_each
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.steps import Edit, Move, OkToStop, Restart, on_each
+from symphony_doctor.steps.earlier_commands import with_procedure
+from symphony_doctor.steps.render import Renderer
 from symphony_doctor.steps.shared_restart import share_restart
+from symphony_doctor.testing import healthy
 
-RESTART = Command(("sudo", "systemctl", "restart", "symphony"), operation=Operation.RESTART)
-COMPOSE = Command(("docker", "compose", "restart", "symphony"), comment="or Docker", operation=Operation.RESTART)
+RESTART = Restart()
 
 
 def edit(file: str, *nodes: str) -> Remedy:
     words = f"Edit {file} on {' and '.join(nodes)}: change it"
-    commands = on_each(nodes, Command((EDITOR, file)), RESTART)
+    commands = on_each(nodes, Edit((file,)), RESTART)
     return Remedy(f"{words}. Then restart", commands, Risk.DISRUPTIVE, without_restart=words)
 
 
@@ -24,14 +26,14 @@ def shared(*remedies: Remedy, causes: tuple[str | None, ...] = ()) -> list[Remed
             "XX001",
             "x",
             Severity.ERROR,
-            Finding(str(number), "", Subject("cluster", "c"), (), (), (remedy,)),
+            Finding(str(number), "", Subject("cluster", "c"), (), (), (with_procedure(remedy),)),
             causes[number] if causes else None,
             "",
         )
         for number, remedy in enumerate(remedies)
     )
     report = share_restart(Report("0.1.0", 0.0, "c", (), (), findings, ()))
-    return [found.finding.remedies[0] for found in report.findings]
+    return [Renderer(healthy()).remedies(found.finding)[0] for found in report.findings]
 
 
 def test_one_restart_of_each_node_comes_with_the_last_change() -> None:
@@ -47,22 +49,21 @@ def test_one_restart_of_each_node_comes_with_the_last_change() -> None:
         "# on node1",
         "sudo systemctl restart symphony",
         "# on any machine",
-        "# Wait until all nodes are healthy",
         "symphony-doctor run --select QU001,QU002,QU004,SV004 --wait 2m",
         "# on node2",
         "sudo systemctl restart symphony",
     )
 
 
-def test_a_restart_alone_takes_part_and_keeps_its_alternative() -> None:
-    restart = Remedy("Restart Symphony on node1: it is due", on_each(("node1",), RESTART, COMPOSE), Risk.DISRUPTIVE)
+def test_a_restart_alone_takes_part() -> None:
+    restart = Remedy("Restart Symphony on node1: it is due", on_each(("node1",), RESTART), Risk.DISRUPTIVE)
     first, last = shared(edit("nats.config", "node1"), restart)
     assert first.lines == ("# Edit nats.config",)
-    assert last.lines == ("sudo systemctl restart symphony", "# or Docker", "docker compose restart symphony")
+    assert last.lines == ("sudo systemctl restart symphony",)
     assert last.title == restart.title
     first, last = shared(restart, edit("nats.config", "node1"))
     assert first.lines == ()
-    assert last.lines[-2:] == ("# or Docker", "docker compose restart symphony")
+    assert last.lines[-1] == "sudo systemctl restart symphony"
     last = shared(edit("nats.config", "node2"), restart)[1]
     assert last.title == (
         "Restart Symphony on node2 and node1, one node at a time. This also completes the changes above"
@@ -70,8 +71,20 @@ def test_a_restart_alone_takes_part_and_keeps_its_alternative() -> None:
 
 
 def test_one_alone_a_procedure_and_a_consequence_stay_as_they_are() -> None:
-    alone, move = edit("nats.config", "node1"), Command(("mv", "storage", "old"), node="node1")
+    alone, move = edit("nats.config", "node1"), Move("storage", "old", node="node1")
     procedure = Remedy("Move the store", (move, *on_each(("node1",), RESTART)), Risk.DISRUPTIVE)
-    assert shared(alone) == [alone]
-    assert shared(alone, procedure) == [alone, procedure]
-    assert shared(alone, edit("symphony.config", "node1"), causes=(None, "0"))[0] == alone
+    (same,) = shared(alone)
+    assert (same.title, same.procedure) == (alone.title, alone.commands)
+    assert [each.procedure for each in shared(alone, procedure)] == [alone.commands, procedure.commands]
+    assert shared(alone, edit("symphony.config", "node1"), causes=(None, "0"))[0] == same
+
+
+def test_a_shared_restart_keeps_its_gate_and_a_refused_one_is_not_shared() -> None:
+    def gated(gate: OkToStop) -> Remedy:
+        return Remedy("Restart", (gate, Restart(node="node1")), Risk.DISRUPTIVE)
+
+    _, last = shared(gated(OkToStop(("node1",))), edit("nats.config", "node2"))
+    assert last.lines.index("symphony-doctor ok-to-stop node1") < last.lines.index("sudo systemctl restart symphony")
+    first, last = shared(gated(OkToStop(("node1",), refusal="No")), edit("nats.config", "node2"))
+    assert first.lines == ()
+    assert {each.node for each in last.procedure} == {"node2"}

@@ -6,17 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Command, Operation, paste_lines
+from symphony_doctor.model.command import paste_lines
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import Pod, PodMount
-from symphony_doctor.steps.addressing import for_services
-from symphony_doctor.steps.containers import container_obstacle
+from symphony_doctor.model.steps import AnyStep, CopyFiles, Move, Restart, Start, Stop
+from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
 
-STOP, START, RESTART = (
-    Command(("sudo", "systemctl", each.value, "symphony"), "node1", operation=each)
-    for each in (Operation.STOP, Operation.START, Operation.RESTART)
-)
+STOP, START, RESTART = (each(node="node1") for each in (Stop, Start, Restart))
 
 
 def containers(namespace: str, workload: str = "StatefulSet symphony") -> Cluster:
@@ -30,25 +27,26 @@ def containers(namespace: str, workload: str = "StatefulSet symphony") -> Cluste
     return replace(cluster, nodes=tuple(nodes))
 
 
-def lines(cluster: Cluster, *commands: Command) -> tuple[str, ...]:
-    return paste_lines(for_services(commands, cluster, {}), in_order=True)
+def lines(cluster: Cluster, *commands: AnyStep) -> tuple[str, ...]:
+    return paste_lines(Renderer(cluster).commands(commands), in_order=True)
 
 
 @pytest.mark.parametrize("namespace", ["", "prod"])
 @pytest.mark.parametrize("paths", [("/data", "/data.old"), ("/data/a", "/old"), ("/data/a", "/data/../old")])
 def test_a_move_out_of_a_volume_withholds_the_whole_remedy(namespace: str, paths: tuple[str, str]) -> None:
-    commands = (STOP, Command(("sudo", "mv", "-T", *paths), "node1"), START)
+    commands = (STOP, Move(*paths, node="node1"), START)
     (line,) = lines(containers(namespace), *commands)
     assert line.startswith("# No commands: ")
-    assert "not on a persistent volume" in container_obstacle(commands, containers(namespace))
+    assert "not on a persistent volume" in Renderer(containers(namespace)).obstacle(commands)
 
 
 def test_a_copy_between_containers_needs_no_ssh() -> None:
-    unpack = ("ssh", "node2", "sudo", "tar", "-C", "/data", "-xp")
-    copy = Command(("sudo", "tar", "-C", "/data", "-c", "."), "node1", pipe=unpack)
-    stop, copying, start = lines(containers(""), STOP, copy, START)
+    stop, making, copying, start = lines(
+        containers(""), STOP, CopyFiles("/data", "node2", "/data", node="node1"), START
+    )
+    assert making == "docker exec node2 mkdir -p /data"
     assert (stop, start) == ("docker stop node1", "docker start node1")
-    assert copying.split(" | ") == [
+    assert copying.split("'")[1].split(" | ") == [
         "docker run --rm --network=none --volumes-from=node1 --entrypoint=tar i:1 -C /data -c .",
         "docker exec -i node2 tar -C /data -xp",
     ]

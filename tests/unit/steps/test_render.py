@@ -1,4 +1,7 @@
-"""Commands of remedies carry the server and the credentials that the doctor used."""
+"""Commands carry the access of the doctor, full paths, and the service manager of their node.
+
+Most steps here are written as a check for version 6 of the API would, which also tests their translation.
+"""
 
 from __future__ import annotations
 
@@ -6,27 +9,30 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import EDITOR, EXPORT_CREDENTIALS, Command, Operation, SettingChange
+from symphony_doctor.model.command import EDITOR, EXPORT_CREDENTIALS, Command, Operation, SettingChange, paste_lines
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
-from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.kubernetes import Pod, PodMount
-from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.steps.addressing import Access, with_access, with_files, with_services
+from symphony_doctor.model.steps import Aside, CopyConfiguration, CopyFiles, MoveAside
+from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.earlier_commands import typed
+from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.surroundings import Access, Surroundings
 from symphony_doctor.testing import changed, healthy
+from symphony_doctor.workflows.diagnose import options_of
 
-ACCESS = Access(("--server", "n1:4222"), ("--node", "/n1"), ("--tlsca", "/ca.pem"), ("--creds", "/sys.creds"))
+ACCESS = Access("n1:4222", ("--tlsca", "/ca.pem"), ("--creds", "/sys.creds"))
+OPTIONS = ("--node", "/n1", "--tlsca", "/ca.pem", "--creds", "/sys.creds")
 CLUSTER = healthy(3)
+STORE = "/opt/symphony/storage"
 
 
-def reported(*commands: Command) -> Report:
-    finding = Finding("title", "", Subject("cluster", "c"), (), (), (Remedy("Do it", commands),))
-    found = ReportedFinding("XX001-1", "XX001", "x", Severity.ERROR, finding, None, "")
-    return Report("0.1.0", 0.0, "c", (), (), (found,), ())
+def printed(steps, cluster: Cluster = CLUSTER, **surroundings) -> tuple[str, ...]:
+    return paste_lines(Renderer(cluster, Surroundings(**surroundings)).commands(typed(steps)), in_order=False)
 
 
 def lines(*commands: Command, access: Access = ACCESS, cluster: Cluster = CLUSTER) -> tuple[str, ...]:
-    return with_access(reported(*commands), cluster, access).findings[0].finding.remedies[0].lines
+    return printed(commands, cluster, access=access, options=OPTIONS)
 
 
 def test_system_credentials_go_to_requests_of_the_system_account_alone() -> None:
@@ -106,17 +112,11 @@ def test_a_command_for_one_server_alone_keeps_it() -> None:
 def test_the_doctor_waits_for_all_servers() -> None:
     """The node that answered first may be the one that restarts."""
     servers = ",".join(filter(None, (node.client_url for node in CLUSTER.nodes)))
-    assert lines(Command(("symphony-doctor", "run", "--wait", "2m")), access=replace(ACCESS, nodes=())) == (
-        f"symphony-doctor run --wait 2m --server {servers} --tlsca /ca.pem --creds /sys.creds",
-    )
+    assert options_of(Request(), CLUSTER) == ("--server", servers)
 
 
 def edited(*commands: Command, cluster: Cluster = CLUSTER) -> tuple[str, ...]:
-    """Return the lines of a remedy after the files are located, from the directory /here."""
-    finding = Finding("title", "", Subject("cluster", "c"), (), (), (Remedy("Do it", commands),))
-    found = ReportedFinding("XX001-1", "XX001", "x", Severity.ERROR, finding, None, "")
-    report = Report("0.1.0", 0.0, "c", (), (), (found,), ())
-    return with_files(report, cluster, "/here").findings[0].finding.remedies[0].lines
+    return printed(commands, cluster, here="/here")
 
 
 def test_an_instruction_to_edit_has_the_path_the_line_and_both_values() -> None:
@@ -173,7 +173,7 @@ SERVED = (
             "systemctl {action} symphony@a",
             (
                 "sudo systemctl restart symphony@a",
-                "sudo journalctl -u symphony@a -n 200",
+                "sudo journalctl -u symphony@a -n 200 --no-pager",
                 "sudo systemctl edit symphony@a",
                 "ls symphony",
             ),
@@ -191,10 +191,7 @@ SERVED = (
             "{directory}/service.sh {action}",
             (
                 "/opt/symphony/service.sh stop && /opt/symphony/service.sh start",
-                "# systemd",
-                "sudo journalctl -u symphony -n 200",
-                "# or Docker Compose",
-                "docker compose logs --tail 200 symphony",
+                "sudo journalctl -u symphony -n 200 --no-pager",
                 "sudo systemctl edit symphony",
                 "ls symphony",
             ),
@@ -223,18 +220,17 @@ SERVED = (
 )
 def test_a_node_is_restarted_by_its_own_service_manager(service: str, expected: tuple[str, ...]) -> None:
     cluster = first_in("ssh://n1/opt/symphony")
-    report = with_services(reported(*SERVED), cluster, {"ssh://n1/opt/symphony": service})
-    lines = report.findings[0].finding.remedies[0].lines
+    lines = printed(SERVED, cluster, services={"ssh://n1/opt/symphony": service})
     if expected:
         assert lines == expected
     else:
         assert not any("kubectl" in line and not line.startswith("#") for line in lines)
 
 
-def test_a_node_with_an_unknown_service_manager_keeps_both_commands() -> None:
+def test_a_node_with_an_unknown_service_manager_is_a_service_of_systemd() -> None:
     cluster = first_in("/n1")
     for services in ({}, {"/n1": ""}, {"/n2": "systemctl {action} symphony"}):
-        assert with_services(reported(*SERVED), cluster, services) == reported(*SERVED)
+        assert printed(SERVED[:2], cluster, services=services) == ("sudo systemctl restart symphony",)
 
 
 @pytest.mark.parametrize(
@@ -248,10 +244,45 @@ def test_a_node_with_an_unknown_service_manager_keeps_both_commands() -> None:
 def test_a_file_in_a_container_is_edited_where_it_is_kept(place: str, namespace: str, kind: str, expected: str) -> None:
     mount = PodMount("/opt", kind, "nats", is_persistent=True)
     pod = Pod(namespace, "n1", "main", "", "", 0, "", None, "", (mount,), None)
-    cluster = replace(CLUSTER, nodes=(replace(CLUSTER.nodes[0], directory=place, pod=Seen(pod, "")),))
+    cluster = replace(
+        CLUSTER, nodes=(replace(CLUSTER.nodes[0], directory=place, pod=Seen(pod, ""), nats_config=NOT_ASKED),)
+    )
     command = Command((EDITOR, "nats.config"), CLUSTER.nodes[0].name, change=SettingChange("port", "set", "4222"))
-    report = with_services(with_files(reported(command), cluster, "/here"), cluster, {place: "own {action}"})
-    assert report.findings[0].finding.remedies[0].lines == (
+    assert printed((command,), cluster, here="/here", services={place: "own {action}"}) == (
         "# Edit /opt/nats.config: set port to 4222",
         expected,
+    )
+
+
+def on_hosts() -> Cluster:
+    nodes = (replace(each, directory=f"ssh://{each.name}/opt/symphony") for each in CLUSTER.nodes)
+    return replace(
+        CLUSTER, nodes=tuple(replace(each, nats_config=NOT_ASKED, symphony_config=NOT_ASKED) for each in nodes)
+    )
+
+
+def test_a_configuration_is_copied_by_its_full_paths() -> None:
+    assert printed((CopyConfiguration("node1", node="node2"),), on_hosts()) == (
+        "scp node1:/opt/symphony/symphony.config /opt/symphony/symphony.config",
+        "scp node1:/opt/symphony/nats.config /opt/symphony/nats.config",
+        "# Edit /opt/symphony/symphony.config and /opt/symphony/nats.config",
+    )
+
+
+def test_a_configuration_in_an_unknown_directory_is_copied_by_a_person() -> None:
+    first, *_ = printed((CopyConfiguration("node1", node="node2"),))
+    assert first == "# No command for node1: copy symphony.config and nats.config from this node by hand"
+
+
+def test_each_report_moves_a_directory_to_a_new_name() -> None:
+    step = MoveAside("storage", Aside("storage"), node="node2")
+    (first,), (second,) = (printed((step,), replace(on_hosts(), observed_at=at)) for at in (0.0, 60.0))
+    assert first == "sudo mv -T /opt/symphony/storage /opt/symphony/storage.before-19700101-000000"
+    assert second == first.replace("000000", "000100")
+
+
+def test_a_copy_to_another_host_fails_if_its_first_half_does() -> None:
+    assert printed((CopyFiles("storage", "node2", "storage", node="node1"),), on_hosts()) == (
+        "ssh node2 sudo mkdir -p /opt/symphony/storage",
+        f"bash -o pipefail -c 'sudo tar -C {STORE} -c . | ssh node2 sudo tar -C {STORE} -xp'",
     )

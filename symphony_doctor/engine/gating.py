@@ -1,0 +1,138 @@
+"""Puts every step that stops a node behind the gate.
+
+A restart that the gate refuses is not printed, and the title says why. Where a restart only pauses some streams, or
+where the doctor cannot tell, a person decides. Any other restart follows ``ok-to-stop``, which asks again when the
+commands are pasted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from functools import cached_property
+from typing import Final
+
+from msgspec.structs import replace
+
+from symphony_doctor.model.action import PROCEDURE
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.steps import AnyStep, CopyConfiguration, Edit, OkToStop
+from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.gate import Gate, Ground, Objection
+from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
+from symphony_doctor.safety.prediction import PossibleLoss
+from symphony_doctor.safety.refusal import danger_words
+
+COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
+
+_STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
+_FORBID: Final = COMING_BACK | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
+_MOST: Final = 3
+
+
+class Gating:
+    """Applies the gate to the remedies of one cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._gate = Gate(cluster, is_preview=True)
+
+    def remedy(self, remedy: Remedy, repaired: Collection[Ground] = ()) -> Remedy:
+        """Return a remedy with the decisions of the gate. ``repaired`` are objections that its own steps remove."""
+        if _STOPS.isdisjoint(each.operation for each in remedy.procedure):
+            return remedy
+        steps = self.steps(remedy.procedure, repaired)
+        refusal = next((each.refusal for each in steps if isinstance(each, OkToStop) and each.refusal), "")
+        if not refusal:
+            return self._with_losses(replace(remedy, procedure=steps))
+        if any(each.operation is Operation.STOP for each in steps):
+            # the other steps rely on the stop
+            return Remedy(f"{refusal}. Then run symphony-doctor again", (), refused_action=remedy.action or PROCEDURE)
+        is_edit = remedy.without_restart and remedy.title.startswith(remedy.without_restart)
+        title = f"{remedy.without_restart}. {refusal}" if is_edit else f"{refusal}. Then: {remedy.title}"
+        return replace(remedy, title=title, procedure=steps)
+
+    def steps(self, steps: Iterable[AnyStep], repaired: Collection[Ground] = ()) -> tuple[AnyStep, ...]:
+        """Return some steps with the decision of the gate before each one that stops a node."""
+        every = tuple(steps)
+        together = _stopped_together(every)
+        # such a procedure says that it stops the cluster
+        is_outage = self._cluster.size > 1 and max(map(len, together), default=0) >= self._cluster.majority
+        found: list[AnyStep] = []
+        for at, (step, names) in enumerate(zip(every, together, strict=True)):
+            node = self._cluster.node(step.node or "")
+            if names and node is not None and not node.is_down:
+                waived = {*repaired, *self._waived(every, at)}
+                gate = self._decide(step, (node.name,) if is_outage else names, waived, is_outage=is_outage)
+                found += () if gate is None else (gate,)
+            found.append(step)
+        return tuple(found)
+
+    def _waived(self, steps: tuple[AnyStep, ...], at: int) -> Iterable[Ground]:
+        """Yield the objections that do not apply to a step, because of the other steps of its remedy."""
+        step = steps[at]
+        starts = (self._cluster.node(each.node or "") for each in steps[:at] if each.operation is Operation.START)
+        if any(node is not None and node.is_down for node in starts):
+            yield Ground.QUORUM
+        if step.operation is Operation.STOP:
+            # the title names the loss, and ``fix`` wants it confirmed; a stopped pod keeps its volumes
+            yield from (Ground.MEMORY, Ground.VOLUME, *(() if self._gate.has_quorum else (Ground.QUORUM,)))
+            if any(isinstance(each, Edit | CopyConfiguration) and each.node == step.node for each in steps):
+                yield from COMING_BACK
+
+    def _decide(
+        self, step: AnyStep, names: tuple[str, ...], waived: set[Ground], *, is_outage: bool
+    ) -> OkToStop | None:
+        objections = self._gate.objections(names, step.operation or Operation.STOP)
+        forbidding = (COMING_BACK if is_outage else _FORBID) - waived
+        if against := next((each for each in objections if each.ground in forbidding), None):
+            refusal = f"Do not {step.operation} {step.node} yet. {against.sentence}"
+            return OkToStop(names, refusal=refusal, heading=step.heading)
+        found = self._gate.stopping(names)
+        # ok-to-stop would refuse what this remedy is there to do
+        is_repair = step.operation is Operation.STOP and not waived.isdisjoint(each.ground for each in objections)
+        if is_outage or is_repair or found.dangers or not self._gate.serves(names):
+            return None
+        return OkToStop(names, _doubt([each for each in objections if each.ground not in waived]), heading=step.heading)
+
+    @cached_property
+    def _holdings(self) -> Holdings:
+        return Holdings(self._cluster)
+
+    def _with_losses(self, remedy: Remedy) -> Remedy:
+        """Add to the title what only the memory of the stopped nodes holds."""
+        steps = ((each.operation, each.node) for each in remedy.procedure if each.operation and each.node)
+        risks = self._holdings.lost_in_turn(steps)
+        lost = [each.words for each in risks if isinstance(each, OnlyCopy)]
+        if len(lost) > _MOST:
+            lost[_MOST:] = [f"{len(lost) - _MOST} more (see `symphony-doctor ok-to-stop`)"]
+        # without access to a server every remedy would have the same doubt: the report lists that only once
+        answering = {node.name for node in self._cluster.nodes if isinstance(node.jetstream, Seen)}
+        doubts = (danger_words(each) for each in risks if isinstance(each, PossibleLoss) and each.node in answering)
+        words = f"This loses {join_names(lost)}" if lost else next(doubts, "")
+        if not words:
+            return remedy
+        title = f"{remedy.title.rstrip('.')}. {words[0].upper()}{words[1:]}"
+        return replace(remedy, title=title, risk=Risk.DESTRUCTIVE if lost else remedy.risk)
+
+
+def _stopped_together(steps: Iterable[AnyStep]) -> list[tuple[str, ...]]:
+    """Return for each step the nodes that are stopped once it has stopped its own; none for other steps."""
+    stopped: list[str] = []
+    found: list[tuple[str, ...]] = []
+    for step in steps:
+        others = [each for each in stopped if each != step.node]
+        found.append((*others, step.node) if step.operation in _STOPS and step.node is not None else ())
+        if step.operation not in {None, Operation.REMOVE}:
+            stopped = [*found[-1]] if step.operation is Operation.STOP else others
+    return found
+
+
+def _doubt(objections: list[Objection]) -> str:
+    if not objections:
+        return ""
+    if objections[0].ground is Ground.UNKNOWN:
+        return "Go on only if it says yes, or if you have checked what it cannot see"
+    return f"Go on only if you accept that {objections[0].text.partition(':')[0]}"

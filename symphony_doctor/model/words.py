@@ -1,0 +1,30 @@
+"""Counts and names in sentences."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+
+def join_names(names: Iterable[str]) -> str:
+    """Join names as a sentence does: ``a, b and c``."""
+    every = list(names)
+    return " and ".join(filter(None, [", ".join(every[:-1]), *every[-1:]]))
+
+
+def plural(count: int, word: str) -> str:
+    """Return ``1 node`` or ``2 nodes``."""
+    return f"{count} {word}" if count == 1 else f"{count} {word}s"
+
+
+def first_few(names: Iterable[str], most: int) -> str:
+    """Join names with commas; of more than ``most``, give the number of the others."""
+    every = list(names)
+    return ", ".join(every[:most]) + (f" and {len(every) - most} more" if len(every) > most else "")
+
+
+def cut_middle(text: str, most: int = 24) -> str:
+    """Shorten a name that is longer than ``most``. Both ends stay, because people compare keys by them."""
+    if len(text) <= most:
+        return text
+    tail = min(4, (most - 1) // 2)
+    return f"{text[: min(6, most - 1 - tail)]}…{text[len(text) - tail :]}"

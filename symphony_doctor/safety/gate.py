@@ -1,0 +1,191 @@
+"""The gate: whether nodes may stop now, and can come back.
+
+``ok-to-stop``, ``fix``, ``join``, ``credentials`` and every printed restart ask it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import Enum, auto
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.quorum import absent_members, quorum_of
+from symphony_doctor.model.words import cut_middle, first_few, plural
+from symphony_doctor.safety.prediction import Danger, Loss, Prediction
+from symphony_doctor.safety.refusal import danger_words
+from symphony_doctor.safety.stopping import StoppedStream, Stopping, stopping
+
+_REPAIR: Final = "`symphony-doctor run` shows the repair"
+_SCALE: Final = "Scale them to more replicas first, or wait until their replicas are in sync"
+
+_DANGERS: Final = {
+    Danger.UNASSIGNED: "The meta group does not know {streams} on {node}: the server deletes them after its next start",
+    Danger.EMPTY_MAJORITY: "{node} has no data and would outvote the only copy of {streams}",
+    Danger.LAST_COPY: "{node} has the only copy of {streams}",
+    Danger.SEPARATION: "{node} would leave the cluster at its next start, because its nats.config was changed",
+}
+_DANGER: Final = "The next start of {node} would delete {streams}"
+
+
+class Ground(Enum):
+    """The kind of an objection."""
+
+    QUORUM = auto()
+    MEMORY = auto()
+    """data that only the memory of the nodes holds is lost"""
+    VOLUME = auto()
+    """a new pod starts without the data"""
+    NEXT_START = auto()
+    """the next start deletes data, or separates the node; see ``prediction``"""
+    CONFIGURATION = auto()
+    CERTIFICATE = auto()
+    LOADING = auto()
+    REPLICAS = auto()
+    """a stream or a consumer with several replicas loses its quorum until the nodes are back"""
+    SINGLE_COPY = auto()
+    """a stream or a consumer with one replica is unavailable until its node is back"""
+    UNKNOWN = auto()
+
+
+class Objection(Struct, frozen=True):
+    """A reason not to stop nodes, the streams or consumers that it concerns, and what to do first."""
+
+    ground: Ground
+    text: str
+    items: tuple[str, ...] = ()
+    advice: str = ""
+
+    @property
+    def sentence(self) -> str:
+        """Return the reason with a few items and the advice, without a full stop."""
+        reason = f"{self.text}: {first_few(self.items, 3)}" if self.items else self.text
+        return f"{reason}. {self.advice}" if self.advice else reason
+
+
+class Gate:
+    """Decisions on one snapshot of a cluster. For ``is_preview``, see ``stopping``."""
+
+    def __init__(self, cluster: Cluster, *, is_preview: bool = False) -> None:
+        self._cluster, self._is_preview = cluster, is_preview
+        self._stoppings: dict[tuple[str, ...], Stopping] = {}
+
+    @property
+    def has_quorum(self) -> bool:
+        """Return whether the meta group has a majority now."""
+        quorum, absent = quorum_of(self._cluster), absent_members(self._cluster)
+        up = {node.name for node in self._cluster.nodes if node.is_up}
+        return len(up & quorum.members - absent) >= quorum.needed
+
+    def serves(self, names: Iterable[str]) -> bool:
+        """Return whether other nodes may rely on one of these: it is not known to be down or cut off."""
+        idle = {node.name for node in self._cluster.nodes if node.is_down} | absent_members(self._cluster)
+        return self._cluster.size > 1 and not idle.issuperset(names)
+
+    def stopping(self, names: Iterable[str]) -> Stopping:
+        """Return all consequences of stopping some nodes together."""
+        nodes = tuple(names)
+        if nodes not in self._stoppings:
+            self._stoppings[nodes] = stopping(self._cluster, nodes, is_preview=self._is_preview)
+        return self._stoppings[nodes]
+
+    def objections(self, names: Iterable[str], operation: Operation = Operation.RESTART) -> tuple[Objection, ...]:
+        """Return the reasons not to start, stop or restart nodes for a repair; none if it is known to be safe.
+
+        Unlike ``ok-to-stop``, this allows for a node that serves nobody, such as one that hangs.
+        """
+        nodes = tuple(names)
+        if operation is Operation.START:
+            risks = Prediction(self._cluster).forecast(operation, nodes).risks
+            return tuple(
+                Objection(Ground.NEXT_START if isinstance(each, Loss) else Ground.UNKNOWN, danger_words(each))
+                for each in risks
+            )
+        found = self.stopping(nodes)
+        if self.serves(nodes):
+            return tuple(objections(found))
+        # the other nodes work without these already, or there are no others
+        lasting = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
+        doubts = Prediction(self._cluster).forecast(Operation.RESTART, nodes).risks
+        return (
+            *(each for each in objections(found) if each.ground in lasting),
+            *(Objection(Ground.UNKNOWN, danger_words(each)) for each in doubts if not isinstance(each, Loss)),
+        )
+
+
+def objections(found: Stopping) -> Iterator[Objection]:
+    """Yield all reasons not to stop nodes, the worst first."""
+    if not found.keeps_quorum and not found.is_blind:
+        left = f"{plural(found.peers_left, 'node')} would remain up, {found.peers_needed} are needed"
+        yield Objection(
+            Ground.QUORUM, f"Quorum: {left}. All writes would stop", advice="Start the nodes that are down first"
+        )
+    elif not found.keeps_quorum:
+        yield Objection(Ground.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
+    yield from _losses(found)
+    for node in found.unstartable:
+        text = f"{node} could not start again with its present configuration"
+        yield Objection(Ground.CONFIGURATION, text, advice=_REPAIR)
+    for node, flaw in found.refused:
+        yield Objection(Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {flaw}", advice=_REPAIR)
+    for node in found.loading:
+        yield Objection(
+            Ground.LOADING, f"{node} is still loading its streams. If you stop it, the next start begins again"
+        )
+    yield from _outages(found)
+    for node, why in found.unknown:
+        yield Objection(Ground.UNKNOWN, f"Unknown{f' for {node}' if node else ''}: {why}")
+
+
+def _losses(found: Stopping) -> Iterator[Objection]:
+    if found.lost:
+        yield Objection(
+            Ground.MEMORY,
+            "Data that is only in memory would be lost",
+            tuple(each.words for each in found.lost),
+            "Scale these to more replicas first, or back them up",
+        )
+    for node in found.volatile:
+        text = f"The data of {node} is not known to be on a persistent volume, and a new pod would start without it"
+        yield Objection(Ground.VOLUME, text)
+    for loss in found.dangers:
+        text = _DANGERS.get(loss.danger, _DANGER).format(node=loss.node, streams=plural(len(loss.streams), "stream"))
+        yield Objection(Ground.NEXT_START, text, advice=_REPAIR)
+
+
+def _outages(found: Stopping) -> Iterator[Objection]:
+    if found.unavailable:
+        is_replicated = any(each.stream.config.num_replicas > 1 for each in found.unavailable)
+        yield Objection(
+            Ground.REPLICAS if is_replicated else Ground.SINGLE_COPY,
+            f"{plural(len(found.unavailable), 'stream')} would be unavailable",
+            tuple(map(_stream_words, found.unavailable)),
+            _SCALE,
+        )
+    if found.stopped_consumers:
+        yield Objection(
+            Ground.SINGLE_COPY,
+            f"{plural(len(found.stopped_consumers), 'consumer')} would deliver nothing",
+            tuple(
+                f"{cut_middle(each.stream.name, 40)} > {cut_middle(each.name, 40)} "
+                f"({plural(len(each.peers), 'replica')})"
+                for each in found.stopped_consumers
+            ),
+            "Scale them to 3 replicas first: nats consumer edit STREAM CONSUMER --replicas 3",
+        )
+    if found.consumers:
+        text = f"{plural(len(found.consumers), 'consumer')} could stop because a replica is already missing"
+        yield Objection(Ground.REPLICAS, f"{text}: {first_few(found.consumers, 5)}")
+
+
+def _stream_words(stopped: StoppedStream) -> str:
+    stream = stopped.stream
+    notes = [plural(stream.config.num_replicas, "replica")]
+    notes += (f"{cut_middle(each.server)} is behind by {plural(each.messages, 'message')}" for each in stopped.behind)
+    if stream.config.mirror is not None:
+        notes.append("a mirror that keeps more than its origin")
+    account = cut_middle(stream.account_name or stream.account)
+    return f"{cut_middle(stream.name, 40)} of account {account} ({'; '.join(notes)})"

@@ -1,0 +1,55 @@
+"""Facts about the doctor's machine and its access that printed commands depend on."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+
+
+class Access(Struct, frozen=True):
+    """How the doctor reached NATS, as options of the nats command line.
+
+    ``credentials`` are those of the system account, ``accounts`` those of other accounts by public key. With
+    ``has_logins``, a person must find those of any other account: the title of the remedy names it.
+    """
+
+    server: str = ""
+    tls: tuple[str, ...] = ()
+    credentials: tuple[str, ...] = ()
+    accounts: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    has_logins: bool = True
+    make_credentials: tuple[str, ...] = ()
+    """the command that writes credentials of the system account, if none were given"""
+
+
+class Surroundings(Struct, frozen=True):
+    """The context of printed commands. The default fits a bundle, of whose surroundings nothing is known."""
+
+    here: str = ""
+    """the working directory, which the paths of local nodes can be relative to"""
+    services: Mapping[str, str] = field(default_factory=dict)
+    """the command that controls each node, by its directory, with ``{action}`` and ``{directory}``"""
+    access: Access | None = None
+    options: tuple[str, ...] = ()
+    """the options with which another command of the doctor reaches the same cluster"""
+
+
+def completed(access: Access, cluster: Cluster) -> Access | None:
+    """Return the access with a server that answers, and without refused credentials; ``None`` if no node is known."""
+    servers = [node for node in cluster.nodes if node.client_url and isinstance(node.greeting, Seen)]
+    if not access.server and servers:
+        # no certificate names loopback
+        named = [node for node in servers if access.tls and not (node.client_url or "").startswith("127.0.0.1:")]
+        access = replace(access, server=(named or servers)[0].client_url or "")
+    if not access.server and not any(node.client_url for node in cluster.nodes):
+        return None
+    # without an answer nobody has refused them
+    if servers and not any(isinstance(node.server, Seen) for node in cluster.nodes):
+        access = replace(access, credentials=())
+    is_open = bool(servers) and not any(node.greeting.get().auth_required for node in servers)
+    return replace(access, has_logins=access.has_logins and not is_open)

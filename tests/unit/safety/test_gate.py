@@ -1,0 +1,127 @@
+"""One gate answers for `ok-to-stop`, for `fix`, and for printed restarts."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.api import (
+    NOT_ASKED,
+    Cluster,
+    Edit,
+    Finding,
+    Operation,
+    Remedy,
+    Restart,
+    Seen,
+    Severity,
+    Start,
+    Stop,
+    Subject,
+    Wait,
+    check,
+)
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.stopping import stopping
+from symphony_doctor.testing import changed, healthy
+from symphony_doctor.testing.parts import NOW
+from symphony_doctor.workflows.restart import obstacle
+
+from .. import forbidding  # noqa: TID252
+
+ASK, RESTART = "symphony-doctor ok-to-stop node2", "sudo systemctl restart symphony"
+EDIT_AND_RESTART = (Edit(("nats.config",), node="node2"), Restart(node="node2"))
+
+
+def printed(cluster: Cluster, *steps: object, repairs_start: bool = False) -> Remedy:
+    @check("XX001", name="x", severity=Severity.ERROR, needs=(), repairs_start=repairs_start)
+    def found(_: Cluster):
+        """Find something."""
+        yield Finding("It", "", Subject("node", "node2"), (), (), (Remedy("Do it", steps, without_restart="Edit"),))
+
+    return diagnose([found], cluster).findings[0].finding.remedies[0]
+
+
+@pytest.mark.parametrize(("state", "words"), forbidding.STATES.items(), ids=lambda each: getattr(each, "__name__", ""))
+def test_all_give_the_same_objection(state, words: str) -> None:
+    cluster = state("node2")
+    assert stopping_document(stopping(cluster, ("node2",)))["ok"] is False
+    assert words in "\n".join(stopping_lines(stopping(cluster, ("node2",)), 3))
+    assert words in obstacle(Gate(cluster), "node2", Operation.RESTART)
+    remedy = printed(cluster, *EDIT_AND_RESTART)
+    assert remedy.title.startswith("Edit. Do not restart node2 yet. ")
+    assert words in remedy.title
+    assert remedy.lines == ("# Edit nats.config",)
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        healthy(),
+        forbidding.with_tls({}),
+        forbidding.expired_certificate("node2", NOW + 60),
+        forbidding.chain_without_intermediate("node3"),
+        forbidding.only_copy_in_memory("node3"),
+    ],
+    ids=["healthy", "TLS", "expires soon", "certificate of another node", "memory of another node"],
+)
+def test_a_restart_that_the_gate_allows_asks_again_when_it_is_pasted(cluster: Cluster) -> None:
+    assert obstacle(Gate(cluster), "node2", Operation.RESTART) == ""
+    _, ask, restart = printed(cluster, *EDIT_AND_RESTART).blocks
+    assert (ask.lines, restart.text, restart.lines) == ((ASK,), "If that worked, on node2:", (RESTART,))
+
+
+def test_a_person_decides_whether_a_stream_with_one_replica_may_pause() -> None:
+    ask, decision, restart = printed(forbidding.with_single_copy("node2", "file"), Restart(node="node2")).blocks
+    assert (ask.lines, restart.lines) == ((ASK,), (RESTART,))
+    assert decision.text == "Then: Go on only if you accept that 1 stream would be unavailable"
+
+
+def test_nodes_that_were_not_asked_are_not_taken_for_down() -> None:
+    cluster = healthy()
+    cluster = replace(
+        cluster, nodes=tuple(replace(each, running=NOT_ASKED, jetstream=NOT_ASKED) for each in cluster.nodes)
+    )
+    remedy = printed(cluster, Restart(node="node2"))
+    assert remedy.title == "Do it"
+    assert "Go on only if it says yes" in remedy.blocks[1].text
+
+
+def test_a_certificate_that_its_own_ca_file_rejects_is_a_doubt_without_the_other_files() -> None:
+    cluster = forbidding.chain_without_intermediate("node2")
+    for name in ("node1", "node3"):
+        cluster = changed(cluster, name, nats_config=NOT_ASKED)
+    assert stopping_document(stopping(cluster, ("node2",)))["ok"] is None
+    assert "its own CA file rejects" in obstacle(Gate(cluster), "node2", Operation.RESTART)
+
+
+@pytest.mark.parametrize("state", [forbidding.broken_configuration, forbidding.expired_certificate])
+def test_the_remedy_that_lets_a_node_come_back_may_restart_it(state) -> None:
+    assert printed(state("node2"), *EDIT_AND_RESTART, repairs_start=True).lines[-3:] == (ASK, "# on node2", RESTART)
+
+
+def test_a_node_that_hangs_is_restarted_although_another_one_is_down() -> None:
+    cluster = forbidding.another_node_is_down("node2")
+    hung = changed(cluster, "node2", running=Seen(replace(cluster.node("node2").running.get(), up=False), ""))
+    assert printed(hung, Restart(node="node2")).lines == (RESTART,)
+
+
+def test_only_the_restart_of_the_forbidden_node_is_left_out() -> None:
+    steps = (Restart(node="node1"), Wait(), Restart(node="node2"), Wait(), Restart(node="node3"))
+    remedy = printed(forbidding.only_copy_in_memory("node2"), *steps)
+    assert [node for node, lines in remedy.steps if RESTART in lines] == ["node1", "node3"]
+
+
+def test_a_procedure_is_withheld_whole_unless_it_stops_the_cluster_on_purpose() -> None:
+    cluster = forbidding.another_node_is_down("node2")
+    one = printed(cluster, Stop(node="node2"), Start(node="node2", is_prepared=True))
+    assert (one.lines, one.refused_action) == ((), "nodes.procedure")
+    assert one.title.startswith("Do not stop node2 yet. Quorum")
+    names = ("node1", "node2", "node3")
+    every = printed(
+        cluster, *(Stop(node=each) for each in names), *(Start(node=each, is_prepared=True) for each in names)
+    )
+    assert every.title == "Do it"
+    assert [each.lines for each in every.blocks] == [(f"sudo systemctl {each} symphony",) for each in ("stop", "start")]

@@ -1,0 +1,65 @@
+"""A report offers the command of `fix` only where it would repair, and for that finding alone."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from symphony_doctor.api import Cluster, Finding, Remedy, Restart, Seen, Severity, Start, Subject, check
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
+from symphony_doctor.model.report import Report
+from symphony_doctor.remedies.repair_options import RepairOptions
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.request import Request
+from symphony_doctor.testing import changed, healthy
+from symphony_doctor.workflows.fix_offers import with_fix_commands
+
+from . import forbidding
+
+SERVICES = {f"/{each.name}": "systemctl {action} symphony" for each in healthy().nodes}
+
+
+def offered(cluster: Cluster, *remedies: Remedy, services=SERVICES, origin: str = BUILT_IN_ORIGIN) -> Report:
+    @check("XX001", name="x", severity=Severity.ERROR, needs=())
+    def found(_: Cluster):
+        """Find something for each remedy."""
+        yield from (Finding("It", "", Subject("node", each.title), (), (), (each,)) for each in remedies)
+
+    cluster = replace(cluster, nodes=tuple(replace(each, directory=f"/{each.name}") for each in cluster.nodes))
+    request = Request(tuple(NodeDirectory(Path(each)) for each in SERVICES))
+    return with_fix_commands(diagnose([replace(found, origin=origin)], cluster), cluster, request, ("--ssh",), services)
+
+
+def commands(report: Report) -> list[str]:
+    return [each.finding.remedies[0].fix_command for each in report.findings]
+
+
+def restart(name: str) -> Remedy:
+    return Remedy(name, (Restart(node=name),))
+
+
+def test_a_restart_and_a_start_are_offered_with_the_options_of_the_run() -> None:
+    expected = ["symphony-doctor fix --select XX001 --restart --ssh"]
+    assert commands(offered(healthy(), restart("node2"))) == expected
+    down = changed(healthy(), "node2", running=Seen(replace(healthy().node("node2").running.get(), up=False), ""))
+    assert commands(offered(down, Remedy("Start", (Start(node="node2"),)))) == expected
+
+
+def test_nothing_is_offered_that_fix_would_not_do() -> None:
+    assert commands(offered(forbidding.another_node_is_down("node2"), restart("node2"))) == [""]
+    assert commands(offered(forbidding.with_single_copy("node2", "file"), restart("node2"))) == [""]
+    assert commands(offered(healthy(), restart("node2"), services={})) == [""]
+    assert commands(offered(healthy(), restart("node2"), origin="/etc/checks")) == [""]
+    assert commands(offered(healthy(), Remedy("Scale", (), action="stream.set-replicas"))) == [""]
+
+
+def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:
+    report = offered(healthy(), restart("node1"), restart("node2"))
+    first, second = report.findings
+    assert [each.split()[3] for each in commands(report)] == [first.id, second.id]
+    assert RepairOptions(findings=frozenset({first.id})).others(report) == {second.id}
+    assert RepairOptions().others(report) == set()
+    many = offered(healthy(), *(restart(each.name) for each in healthy().nodes))
+    assert {each.split()[3] for each in commands(many)} == {"XX001"}
