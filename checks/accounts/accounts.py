@@ -42,7 +42,7 @@ from ..common.ongoing_complaints import duration
 from ..common.trust import account_flaw, account_issuers, is_trusted, partly_listed_keys, retired_keys
 from ..common.wording import DIVIDED, account_words, listing, verb
 from ..remedies.commands import edit, option, push_account, push_commands
-from ..remedies.procedures import parent
+from ..remedies.paths import parent
 
 _ACCOUNT_KEY = re.compile(r"A[A-Z2-7]{55}")
 

@@ -24,7 +24,7 @@ from symphony_doctor.api import (
 
 from ..common.wording import DIVIDED, listing, short_key, verb
 from ..remedies.commands import with_action
-from ..remedies.procedures import restore_by_hand, restore_setting
+from ..remedies.settings import restore_by_hand, restore_setting
 
 _IDENTITY = ("operator", "system_account")
 

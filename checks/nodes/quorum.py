@@ -25,7 +25,7 @@ from symphony_doctor.api import (
 
 from ..common.wording import AT_RISK, listing, plural, verb
 from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
-from ..remedies.procedures import form_again, has_no_stream
+from ..remedies.replacing import form_again, has_no_stream
 from ..remedies.starting import bring_up, fatal_line, list_loading
 
 _CANNOT_START = tuple(

@@ -34,19 +34,10 @@ from symphony_doctor.api import (
 )
 
 from ..common.wording import listing, plural, verb
+from .backups import back_up_account, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, open_file
-from .procedures import (
-    accounts_of,
-    back_up_account,
-    copy_accounts,
-    copy_store,
-    discard,
-    move_store_aside,
-    require_backups,
-    restore_stream,
-    step,
-    storage_of,
-)
+from .paths import accounts_of, copy_accounts, copy_store, move_store_aside, storage_of
+from .procedures import discard, step
 
 _MOST_STREAMS = 50
 

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
 
 from ..common.wording import listing, verb
 from .commands import CHECK_CONFIGURATION, START, open_file, read_log, restart, together
-from .procedures import copy_meta_state
+from .replacing import copy_meta_state
 
 _NAMED_FILE = re.compile(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) (/.{1,4095}?): ")
 NAMED_PORT = re.compile(r":(\d{1,5})[:,\" ]")

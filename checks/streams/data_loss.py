@@ -40,25 +40,13 @@ from symphony_doctor.api import (
 )
 
 from ..common.wording import DIVIDED, listing, plural, verb
+from ..remedies.backups import adopt, back_up_and_restore
 from ..remedies.commands import PREPARED_START
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
-from ..remedies.procedures import (
-    adopt,
-    back_up_and_restore,
-    bring_back,
-    can_replace_others,
-    copy_storage,
-    has_every_replicated,
-    keep_name,
-    keep_system_account,
-    move_store,
-    put_back_single_copies,
-    rejoin,
-    restore_named_storage,
-    restore_storage,
-    start_in_order,
-    use_former_store,
-)
+from ..remedies.replacing import can_replace_others, copy_storage, has_every_replicated, start_in_order
+from ..remedies.replicas import bring_back
+from ..remedies.settings import keep_name, keep_system_account, rejoin, restore_named_storage
+from ..remedies.stores import move_store, put_back_single_copies, restore_storage, use_former_store
 
 _MOST_ACCOUNTS = 5
 """Accounts whose directories are searched for."""

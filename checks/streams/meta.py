@@ -32,7 +32,7 @@ from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
 from ..common.wording import DIVIDED, ISOLATED, LESS_REDUNDANT, listing, plural, verb
 from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, lost_peers, remove_peer, rescue
-from ..remedies.procedures import form_again, has_no_stream
+from ..remedies.replacing import form_again, has_no_stream
 
 _PACKETS = (1472, 1172)
 """Bytes in a ping that fills an Ethernet frame of 1,500 bytes, and in one that passes through any usual tunnel."""

@@ -28,7 +28,7 @@ from symphony_doctor.api import (
 
 from ..common.wording import DIVIDED, account_words, listing, verb
 from ..remedies.commands import nats, option
-from ..remedies.procedures import fetch_again, refill, replicas_of
+from ..remedies.replicas import fetch_again, refill, replicas_of
 
 _MOST_EVIDENCE = 50
 """Streams that a finding names in its evidence."""

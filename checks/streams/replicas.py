@@ -35,7 +35,7 @@ from ..common.samples import is_catching_up, replica_before, seconds_between, st
 from ..common.streams import STORED, YOUNG, subject_of
 from ..common.wording import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, by_server_name, listing, plural, verb
 from ..remedies.commands import restart, show
-from ..remedies.procedures import refill
+from ..remedies.replicas import refill
 from ..remedies.scaling import resubmit
 from ..remedies.starting import bring_up
 

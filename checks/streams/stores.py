@@ -38,8 +38,8 @@ from symphony_doctor.api import (
 
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, RESTART, open_file
-from ..remedies.procedures import mount_volume, move_store, use_own_store
 from ..remedies.starting import preparation
+from ..remedies.stores import mount_volume, move_store, use_own_store
 
 _RECENT = 60.0
 """Seconds for which a line counts though the server reports that it is healthy."""

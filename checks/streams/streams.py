@@ -42,8 +42,8 @@ from ..common.wording import (
     short_key,
     verb,
 )
+from ..remedies.backups import back_up_stream, restore_stream
 from ..remedies.commands import nats, option, restart, restart_commands
-from ..remedies.procedures import back_up_stream, restore_stream
 from ..remedies.scaling import resubmit, set_replicas
 
 

@@ -1,0 +1,268 @@
+"""Procedures that save streams which the meta group does not know, and bring them back."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    AnyStep,
+    Aside,
+    ByHand,
+    Cluster,
+    CopyConfiguration,
+    CopyFiles,
+    Evidence,
+    Iterable,
+    Iterator,
+    Mapping,
+    MoveAside,
+    Nats,
+    Node,
+    Pause,
+    Remedy,
+    Risk,
+    Run,
+    Seen,
+    StreamKey,
+    held_streams,
+    replicas_wanted,
+)
+
+from ..common.wording import listing, plural, verb
+from .commands import (
+    PREPARED_START,
+    STOP,
+    WAIT,
+    nats,
+    open_file,
+)
+from .paths import accounts_of, move_store_aside, storage_of, stream_directories
+from .procedures import MOST_STREAMS, discard, node_named, owner, step, whole_store
+from .scaling import config_of, scale
+
+
+def back_up_and_restore(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]], *, is_new: bool) -> Remedy:
+    """Save the streams that the meta group does not know, by node, and restore them when the nodes are members.
+
+    All nodes are backed up before any of them starts as a member. With ``is_new``, no other stream exists, and all
+    nodes start with empty stores. Otherwise the stores stay, and the servers delete their copies before the restore.
+    """
+    commands: list[AnyStep] = []
+    for name, streams in held.items():
+        commands += _back_up_alone(cluster, name, streams, is_new=is_new)
+    if is_new:
+        commands += _with_empty_stores(cluster, held)
+    else:
+        # the servers delete the streams once they are members
+        for node in sorted(cluster.nodes, key=lambda node: node.name not in held):
+            commands += step(
+                "5. Start all nodes", *require_backups(held.get(node.name, ())), PREPARED_START, node=node.name
+            )
+    commands += step(
+        "6. Wait until the cluster is healthy" + ("" if is_new else " and the old copies are deleted"),
+        WAIT,
+        Pause(10 if is_new else 40),
+    )
+    sources = _longest_copies(cluster, held)
+    for name, streams in held.items():
+        commands += _restored(cluster, name, tuple(key for key in streams if sources[key] == name))
+        for source in held:
+            if again := [key for key in streams if sources[key] == source != name]:
+                commands += step(
+                    f"The backup on {name} has another copy of {listing(key.name for key in again)}. Compare both",
+                    ByHand(discards=discard(node_named(cluster, name), again, node_named(cluster, source))),
+                )
+    count = len(sources)
+    return Remedy(
+        f"Back up {plural(count, 'stream')} of {listing(held)}, and restore {verb(count, 'it', 'them')} into the "
+        "cluster",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _longest_copies(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]]) -> dict[StreamKey, str]:
+    """Return the node to restore each stream from: the one with the highest sequence, else the first one."""
+    best: dict[StreamKey, tuple[int, str]] = {}
+    for name, streams in held.items():
+        server = node_named(cluster, name).jetstream
+        states = server.value.streams if isinstance(server, Seen) else ()
+        last = {StreamKey(each.account, each.config.name): each.last_sequence for each in states}
+        for key in streams:
+            if key not in best or last.get(key, 0) > best[key][0]:
+                best[key] = last.get(key, 0), name
+    return {key: name for key, (_, name) in best.items()}
+
+
+def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, is_new: bool) -> Iterator[AnyStep]:
+    """Yield the commands that save the streams of one node while it runs alone, and stop it."""
+    config = "nats.config"
+    yield from step("1. Stop the server and remove the cluster block", STOP, open_file(config), node=name)
+    yield from step("2. Start it alone", PREPARED_START, Pause(10), node=name)
+    by_account: dict[str, list[str]] = {}
+    for each in streams:
+        by_account.setdefault(each.account, []).append(each.name)
+    for account, own in by_account.items():
+        server = node_named(cluster, name).client_url
+        yield from step(
+            f"3. Back up, with credentials of account {owner(cluster, account)}",
+            *(
+                (back_up_account(account, server),)
+                if is_new
+                else (back_up_stream(StreamKey(account, each), server) for each in own)
+            ),
+            node=name,
+            account=account,
+        )
+    yield from step("4. Stop it and restore the cluster block", STOP, open_file(config), node=name)
+
+
+def _backup_of(key: StreamKey) -> str:
+    return f"backup-{key.account[:8]}/{key.name}"
+
+
+def back_up_account(account: str, server: str | None) -> Nats:
+    """Return the command that saves all streams of an account. ``server`` is the only one that has them."""
+    return Nats(("backup", "account", f"backup-{account[:8]}", "-f"), server=server)
+
+
+def back_up_stream(key: StreamKey, server: str | None = None) -> Nats:
+    """Return the command that saves a stream. ``server`` is the only one that has it."""
+    return Nats(("backup", "stream"), key.name, (_backup_of(key),), server=server)
+
+
+def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
+    """Yield a command that fails unless a backup of each stream is there. It stands before their data is given up."""
+    if files := [f"{_backup_of(key)}/backup.json" for key in sorted(streams)[:MOST_STREAMS]]:
+        yield Run(("ls", *files))
+
+
+def restore_stream(cluster: Cluster, key: StreamKey) -> Nats:
+    """Return the command that restores a stream from its backup, with the replicas that it should have."""
+    return Nats(("backup", "restore", "stream", _backup_of(key), *replicas(cluster)))
+
+
+def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
+    """Yield the commands that restore streams on the host that has the backup."""
+    for key in streams[:MOST_STREAMS]:
+        yield from step(
+            f"7. Restore, with credentials of account {owner(cluster, key.account)}",
+            restore_stream(cluster, key),
+            node=name,
+            account=key.account,
+        )
+    if len(streams) > MOST_STREAMS:
+        yield from step(f"Restore the other {len(streams) - MOST_STREAMS} streams of {name} in the same way")
+
+
+def _with_empty_stores(cluster: Cluster, stopped: Mapping[str, tuple[StreamKey, ...]]) -> Iterator[AnyStep]:
+    """Yield the commands that move every store aside and start all nodes; those of ``stopped`` are backed up."""
+    name = next(iter(stopped))
+    for node in sorted(cluster.nodes, key=lambda node: node.name not in stopped):
+        if isinstance(node.store, Seen):
+            yield from step(
+                "5. Start all nodes with empty stores",
+                *(require_backups(stopped[node.name]) if node.name in stopped else (STOP,)),
+                move_store_aside(node, None if node.name in stopped else whole_store(cluster, node.name)),
+                node=node.name,
+            )
+        if _has_other_identity(node, node_named(cluster, name)):
+            accounts = accounts_of(node)
+            yield from step(
+                f"5. Give {node.name} the identity of {name}. Keep its server_name, ports and cluster block",
+                MoveAside(accounts, Aside(accounts)),
+                CopyConfiguration(name),
+                node=node.name,
+            )
+    for node in cluster.nodes:
+        yield from step("5. Start all nodes with empty stores", PREPARED_START, node=node.name)
+
+
+def _has_other_identity(one: Node, other: Node) -> bool:
+    return any(
+        isinstance(mine, Seen) and isinstance(theirs, Seen) and mine.value != theirs.value
+        for mine, theirs in ((one.system_account, other.system_account), (_operator(one), _operator(other)))
+    )
+
+
+def _operator(node: Node) -> Evidence[tuple[str, ...]]:
+    operator = node.operator
+    return Seen(operator.value.keys, operator.where) if isinstance(operator, Seen) else operator
+
+
+def replicas(cluster: Cluster) -> tuple[str, ...]:
+    """Return the option for the replicas that a cluster of this size is to have."""
+    return ("--replicas", str(replicas_wanted(cluster.size)))
+
+
+def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
+    """Save streams that the meta group does not know, create them again, and put their data back.
+
+    To create them over their own data is a race: servers delete what the meta group does not know 30 s after a start,
+    and those from 2.15 on at once where they get its state from the leader.
+    """
+    everyone = tuple(node.name for node in cluster.nodes)
+    stop = "1. Stop all nodes, and copy each store"
+    commands = [*step(stop, *(replace(STOP, node=name) for name in everyone))]
+    saved = {name: Aside(storage_of(node_named(cluster, name))) for name in names}
+    for name, path in saved.items():
+        commands += step(stop, CopyFiles(path.base, name, path), node=name)
+    commands += step("2. Start all nodes", *(replace(PREPARED_START, node=name) for name in everyone))
+    commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
+    present = {name: held_streams(node_named(cluster, name)) for name in names}
+    held: dict[str, list[StreamKey]] = {}
+    for key in streams[:MOST_STREAMS]:
+        name = next(name for name in names if key in present[name])
+        held.setdefault(name, []).append(key)
+        commands += step(
+            # Symphony creates its own buckets when it starts
+            "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
+            f"Use credentials of account {owner(cluster, key.account)}",
+            *_created(node_named(cluster, name), saved[name], key),
+            node=name,
+        )
+    commands += step("5. Stop all nodes", *(replace(STOP, node=name) for name in everyone))
+    for name, keys in held.items():
+        # whichever node has the replica then has the messages
+        back = (
+            CopyFiles(saved[name], node.name, storage_of(node), stream_directories(*keys)) for node in cluster.nodes
+        )
+        commands += step("6. Put the data back on all nodes", *back, node=name)
+    commands += step("7. Start all nodes", *(replace(PREPARED_START, node=name) for name in everyone))
+    commands += step("8. Wait until the cluster is healthy", WAIT)
+    wanted = {
+        StreamKey(each.account, each.name): each.config.num_replicas
+        for name in names
+        for each in node_named(cluster, name).stream_directories.get()
+        if each.config is not None
+    }
+    for key in streams[:MOST_STREAMS]:
+        if wanted.get(key, 1) > 1:
+            commands += step(
+                f"9. Add the replicas, with credentials of account {owner(cluster, key.account)}",
+                scale(key.account, key.name, wanted[key], config_of(cluster, key)),
+                account=key.account,
+            )
+    if len(streams) > MOST_STREAMS:
+        commands += step(f"Do the same with the other {len(streams) - MOST_STREAMS} streams")
+    return Remedy(
+        f"Save {plural(len(streams), 'stream')} of {listing(names)}, create {verb(len(streams), 'it', 'them')} again, "
+        "and put the data back",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _created(holder: Node, saved: Aside, key: StreamKey) -> Iterator[AnyStep]:
+    """Yield the commands that create a stream and its consumers as they are in a saved store, with one replica.
+
+    With several replicas, the data would have to agree with their Raft logs.
+    """
+    folder = f"/{stream_directories(key)[0]}"
+    config = ("--config", replace(saved, below=f"{folder}/meta.inf"))
+    yield nats("stream", "add", name=key.name, options=(*config, "--replicas", "1"))
+    if key.name.startswith(("-", "@")):
+        return
+    for each in holder.store.get().consumers:
+        if (each.account, each.stream) == (key.account, key.name):
+            config = ("--config", replace(saved, below=f"{folder}/obs/{each.name}/meta.inf"))
+            yield nats("consumer", "add", key.name, name=each.name, options=config)

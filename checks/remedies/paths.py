@@ -1,0 +1,107 @@
+"""Directories of a node, and the steps that move or copy them."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    AnyStep,
+    Aside,
+    CopyFiles,
+    Discard,
+    Iterator,
+    MoveAside,
+    Node,
+    Seen,
+    StreamKey,
+    held_streams,
+    pod_of,
+)
+
+from .procedures import discard, step
+
+
+def parent(path: str) -> str:
+    """Return the directory that a path is in."""
+    return path.rstrip("/").rpartition("/")[0] or "."
+
+
+def storage_of(node: Node) -> str:
+    """Return the store_dir of a node: the directory that holds jetstream/; where that is unknown, the usual name."""
+    if isinstance(node.store, Seen):
+        return parent(node.store.value.path)
+    # other missing evidence names the node's directory or a file
+    is_known = node.store.is_absence and node.store.where.endswith("/jetstream")
+    return parent(node.store.where) if is_known else "storage"
+
+
+def accounts_of(node: Node) -> str:
+    """Return the directory of the account JWTs of a node; where that is unknown, the usual name."""
+    return node.account_files.where if isinstance(node.account_files, Seen) else "accounts"
+
+
+def account_keys(node: Node) -> set[str]:
+    """Return the accounts of which a node has a JWT file."""
+    return {each.account for each in node.account_files.value} if isinstance(node.account_files, Seen) else set()
+
+
+def copy_accounts(heading: str, source: Node, target: Node, *, kept: Aside | None = None) -> tuple[AnyStep, ...]:
+    """Return the commands that give a stopped node the account JWTs of another; its own are moved to ``kept``.
+
+    A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a lookup
+    that failed, so without the JWTs it can lack streams until its next start.
+    """
+    if not account_keys(source):
+        return ()
+    return step(heading, *copy_directory(source, target, accounts_of(source), accounts_of(target), kept=kept))
+
+
+def _is_volume(node: Node) -> bool:
+    """Return whether the store_dir is where a container mounts a volume: nothing beside it outlasts the container."""
+    pod = pod_of(node)
+    return pod is not None and any(each.path.rstrip("/") == storage_of(node) for each in pod.mounts)
+
+
+def beside_store(node: Node, store: str) -> str:
+    """Return the directory for what is taken out of ``store``, the jetstream directory of a node."""
+    return parent(store) if _is_volume(node) else parent(parent(store))
+
+
+def store_aside(node: Node) -> Aside:
+    """Return the directory that keeps the former content of a store_dir."""
+    return Aside(f"{storage_of(node)}/storage" if _is_volume(node) else storage_of(node))
+
+
+def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
+    """Return the step that moves the store of a node to ``store_aside``. A mount point cannot be renamed.
+
+    ``discards`` are its streams that the procedure does not bring back.
+    """
+    below = "/jetstream" if _is_volume(node) else ""
+    return MoveAside(
+        storage_of(node) + below, replace(store_aside(node), below=below), node=node.name, discards=discards
+    )
+
+
+def stream_directories(*keys: StreamKey) -> tuple[str, ...]:
+    """Return the directories of streams below a store_dir."""
+    return tuple(f"jetstream/{key.account}/streams/{key.name}" for key in keys)
+
+
+def copy_store(source: Node, target: Node, *, has_store: bool = False) -> Iterator[AnyStep]:
+    """Yield the steps that replace one store by a copy of another. With ``has_store``, move the former one aside."""
+    if has_store:
+        yield move_store_aside(target, replaced_by(source, target))
+    below = "/jetstream" if _is_volume(target) else ""
+    yield CopyFiles(storage_of(source) + below, target.name, storage_of(target) + below, node=source.name)
+
+
+def replaced_by(source: Node, target: Node) -> Discard:
+    """Return the copies that a node gives up if it gets the store of another one."""
+    return discard(target, held_streams(target) & held_streams(source), source)
+
+
+def copy_directory(source: Node, target: Node, here: str, there: str, *, kept: Aside | None) -> Iterator[AnyStep]:
+    """Yield the steps that copy a directory of one node to another; a former one is moved to ``kept``."""
+    if kept is not None:
+        yield MoveAside(there, kept, node=target.name)
+    yield CopyFiles(here, target.name, there, node=source.name)

@@ -1,0 +1,198 @@
+"""Procedures that start nodes with the store or the meta group of another node."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    AnyStep,
+    Aside,
+    Cluster,
+    Copies,
+    CopyConfiguration,
+    CopyFiles,
+    Iterable,
+    Iterator,
+    Missing,
+    MoveAside,
+    Node,
+    Pause,
+    Remedy,
+    Risk,
+    Seen,
+    StreamKey,
+    held_streams,
+)
+
+from ..common.wording import listing
+from .commands import (
+    PREPARED_START,
+    STOP,
+    WAIT,
+    open_file,
+)
+from .paths import (
+    account_keys,
+    accounts_of,
+    beside_store,
+    copy_accounts,
+    copy_directory,
+    copy_store,
+    replaced_by,
+    storage_of,
+    store_aside,
+    stream_directories,
+)
+from .procedures import MOST_STREAMS, node_named, step
+
+
+def has_every_replicated(cluster: Cluster, name: str) -> bool:
+    """Return whether a node holds every stream with several replicas: then its store can replace all others."""
+    return held_streams(node_named(cluster, name)) >= {
+        StreamKey(each.account, each.name)
+        for node in cluster.nodes
+        if isinstance(node.stream_directories, Seen)
+        for each in node.stream_directories.value
+        if each.config is not None and each.config.num_replicas > 1
+    }
+
+
+def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
+    """Start the nodes from the newest store to the oldest or empty ones.
+
+    A replica is elected only by others with no newer messages. Started in this order, the newest replica of a stream
+    always belongs to its first majority.
+    """
+    commands = [*step("1. Stop all nodes", *(replace(STOP, node=name) for name in names))]
+    for name in names:
+        node = node_named(cluster, name)
+        if isinstance(node.nats_config, Missing) and node.nats_config.is_absence:
+            commands += _give_identity(name, names[0], number=2)
+    for name in names[:-1]:
+        commands += step(f"3. Start {name}. Go on when its streams have a leader", PREPARED_START, node=name)
+        commands += step("3. Wait for elections; large stores need longer", Pause(30))
+    commands += step(f"4. Start {names[-1]} last", PREPARED_START, node=names[-1])
+    commands += step("5. Wait until the cluster is healthy", WAIT)
+    return Remedy(
+        f"Start the nodes in this order, the newest store first: {', '.join(names)}",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _give_identity(name: str, source: str, *, number: int) -> tuple[AnyStep, ...]:
+    """Return the commands that give a new machine the two configuration files of another node."""
+    return step(
+        f"{number}. Give {name} the identity of {source}. Set its own server_name, ports and cluster block",
+        CopyConfiguration(source),
+        node=name,
+    )
+
+
+def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, first: str = "") -> Remedy:
+    """Copy the store of one node to others, and start all of them with it."""
+    holder = cluster.node(source)
+    others = [node for name in targets if (node := cluster.node(name)) is not None]
+    names = tuple(node.name for node in others)
+    commands = [*step("1. Stop these nodes", *(replace(STOP, node=each) for each in (*names, source)))]
+    for node in others:
+        if holder is not None:
+            commands += step(
+                f"2. Copy the storage to {node.name}",
+                *copy_store(holder, node, has_store=isinstance(node.store, Seen)),
+            )
+            # a stream is on as many nodes as it has replicas: the source need not be one of them
+            commands += _keep_streams(cluster, node, source)
+            if not held_streams(node) and account_keys(node) < account_keys(holder):
+                kept = Aside(accounts_of(node)) if isinstance(node.account_files, Seen) else None
+                commands += copy_accounts(f"2. Copy the account JWTs to {node.name}", holder, node, kept=kept)
+        if isinstance(node.nats_config, Missing) and node.nats_config.is_absence:
+            commands += _give_identity(node.name, source, number=2)
+    commands += step(
+        # with an empty store they would outvote the data
+        "4. Only if all copies succeeded: start all nodes",
+        *(replace(PREPARED_START, node=each) for each in (source, *names)),
+    )
+    commands += step("5. Wait until the cluster is healthy", WAIT)
+    return Remedy(
+        first or f"Copy the storage of {source} to {listing(names)} before any of them starts",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep]:
+    """Yield the commands that put the streams back which the source lacks, after the store was replaced."""
+    storage, holder = storage_of(node), cluster.node(source)
+    streams = tuple(sorted(held_streams(node) - held_streams(holder))) if holder is not None else ()
+    for key in streams[:MOST_STREAMS]:
+        yield from step(
+            f"3. Restore the streams of {node.name} that {source} does not have",
+            CopyFiles(store_aside(node), node.name, storage, stream_directories(key)),
+            node=node.name,
+        )
+    if len(streams) > MOST_STREAMS:
+        yield from step(
+            f"Restore the other {len(streams) - MOST_STREAMS} streams of {node.name} in the same way", node=node.name
+        )
+
+
+def can_replace_others(cluster: Cluster, name: str) -> bool:
+    """Return whether the store of a node is known to have all messages of the replicated streams of all others."""
+    source = node_named(cluster, name)
+    others = (replaced_by(source, node) for node in cluster.nodes if node is not source)
+    return has_every_replicated(cluster, name) and Copies(cluster).cost(others).is_free
+
+
+def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
+    """Replace damaged states of the meta group by that of a node whose state is whole."""
+    every = tuple(targets)
+    names = tuple(node.name for node in every)
+    commands = [*step(f"1. Stop {source.name}, because the other nodes are down", STOP, node=source.name)]
+    for node in every:
+        here, there = (
+            f"{storage_of(each)}/jetstream/{each.system_account.get()}/_js_/_meta_" for each in (source, node)
+        )
+        # not beside it: a server takes each directory there for a group
+        kept = Aside(f"{storage_of(node)}/damaged-meta-group")
+        commands += step(
+            f"2. Copy the state of the meta group to {node.name}",
+            *copy_directory(source, node, here, there, kept=kept),
+        )
+    commands += step("3. Start these nodes", *(replace(PREPARED_START, node=each) for each in (source.name, *names)))
+    commands += step("4. Wait until the cluster is healthy", WAIT)
+    return Remedy(
+        f"Replace the damaged meta group state on {listing(names)} with the state of {source.name}",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def has_no_stream(cluster: Cluster, nodes: Iterable[Node]) -> bool:
+    """Return whether neither a server nor the disk of a node has any stream: the meta group has nothing to lose."""
+    return not cluster.streams and all(
+        isinstance(node.stream_directories, Seen) and not node.stream_directories.value for node in nodes
+    )
+
+
+def form_again(nodes: Iterable[Node]) -> Remedy:
+    """Let a meta group begin anew that has never had a leader and knows no stream.
+
+    It keeps the size of its first start. Without the state that is moved aside, the servers count their routes again.
+    """
+    every = tuple(node for node in nodes if isinstance(node.store, Seen) and isinstance(node.system_account, Seen))
+    commands: list[AnyStep] = []
+    for node in every:
+        commands += step("1. Stop all nodes", STOP, node=node.name)
+    for node in every:
+        path = node.store.get().path
+        state, kept = f"{path}/{node.system_account.get()}/_js_", f"{beside_store(node, path)}/former-meta-group"
+        commands += step(
+            "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
+            open_file("nats.config"),
+            MoveAside(state, Aside(kept)),
+            node=node.name,
+        )
+    for node in every:
+        commands += step("3. Start all nodes", PREPARED_START, node=node.name)
+    commands += step("4. Wait until the cluster is healthy", WAIT)
+    return Remedy("Correct the routes, and let the meta group form again", tuple(commands), Risk.DISRUPTIVE)

@@ -1,0 +1,136 @@
+"""Procedures that give streams their replicas again."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    AnyStep,
+    Aside,
+    Cluster,
+    Discard,
+    Goal,
+    Iterable,
+    Iterator,
+    MoveAside,
+    Node,
+    Pause,
+    Remedy,
+    Risk,
+    Seen,
+    Stream,
+    StreamKey,
+    Wait,
+    replicas_wanted,
+)
+
+from ..common.wording import listing, verb
+from .commands import (
+    PREPARED_START,
+    START,
+    STOP,
+    WAIT,
+    peer_removal,
+)
+from .paths import beside_store
+from .procedures import MOST_STREAMS, discard, owner, step
+from .scaling import config_of, scale
+
+ALL_CURRENT = Wait(Goal.CURRENT.value, 5)
+
+
+def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
+    """Start the node that has the last copies, and give their streams replicas on other nodes."""
+    up = sum(not node.is_down for node in cluster.nodes if node.name not in names)
+    wanted = replicas_wanted(up + len(names))
+    if any(cluster.node(name) is None for name in names):
+        wanted = min(wanted, 3)  # a removed node leaves again: not every other node has to be a replica
+    commands = [*step(f"1. Start {listing(names)}", *(replace(START, node=each) for each in names))]
+    commands += step("2. Wait until the cluster is healthy", WAIT)
+    if wanted > 1:
+        for key in streams[:MOST_STREAMS]:
+            commands += step(
+                f"3. Add replicas, with credentials of account {owner(cluster, key.account)}",
+                scale(key.account, key.name, wanted, config_of(cluster, key)),
+                account=key.account,
+            )
+        if len(streams) > MOST_STREAMS:
+            commands += step(f"Add replicas to the other {len(streams) - MOST_STREAMS} streams in the same way")
+        for name in names:
+            if cluster.node(name) is None:
+                commands += _remove(name)
+    return Remedy(
+        f"Start {listing(names)} and add replicas on other nodes. Only then replace or remove "
+        f"{verb(len(names), 'it', 'them')}",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _remove(name: str) -> Iterator[AnyStep]:
+    """Yield the commands that remove a node again that was started for its data."""
+    # the state of consumers follows that of their stream
+    yield from step("4. Wait until all replicas are current", Pause(15), ALL_CURRENT)
+    yield from step(f"5. Stop {name} again, and remove it immediately", STOP, node=name)
+    yield from step(
+        "6. Remove it from the meta group, with system-account credentials",
+        replace(peer_removal(name, name), is_prepared=True),
+    )
+
+
+def replicas_of(cluster: Cluster, node: Node) -> Discard:
+    """Return what a node gives up with its Raft logs: the leader of each replicated stream then overrules its copy."""
+    held = (each for each in cluster.streams if node.name in each.listed_by and each.config.num_replicas > 1)
+    return discard(node, (StreamKey(each.account, each.name) for each in held))
+
+
+def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Remedy:
+    """Let a node get streams anew from their leaders: its own copies and its Raft logs are moved aside.
+
+    Its other streams stay, also those with a single copy.
+    """
+    every = tuple(streams)[:MOST_STREAMS]
+    store = node.store.value.path if isinstance(node.store, Seen) else node.jetstream.get().store_dir
+    kept = f"{beside_store(node, store)}/diverged"
+    logs = MoveAside(
+        f"{store}/{node.system_account.get()}/_js_", Aside(kept, "/_js_"), discards=replicas_of(cluster, node)
+    )
+    copies = (
+        MoveAside(f"{store}/{each.account}/streams/{each.name}", Aside(kept, f"/{each.name}-{each.account[:8]}"))
+        for each in every
+    )
+    return Remedy(
+        f"Move {verb(len(every), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
+        f"{listing(dict.fromkeys(each.name for each in every))} from the other nodes",
+        (
+            *step(f"1. Stop only {node.name}", STOP, node=node.name),
+            *step(
+                "2. Move its copies and its Raft logs aside",
+                logs,
+                *copies,
+                node=node.name,
+            ),
+            *step("3. Start it. It copies the streams from the other nodes", PREPARED_START, node=node.name),
+            *step("4. Wait until the cluster is healthy", WAIT),
+        ),
+        Risk.DISRUPTIVE,
+    )
+
+
+def refill(cluster: Cluster, stream: Stream) -> Remedy:
+    """Make the replicas of a stream anew from the copy of its leader, without a restart."""
+    # new replicas of an interest stream drop what arrives before they have its consumers
+    is_interest = stream.config.shown.get("retention", "").strip('"') == "interest"
+    # a server that is given the stream again before it has deleted its copy keeps the old messages
+    return Remedy(
+        f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back. "
+        + ("Stop its publishers first. " if is_interest else "")
+        + f"Use credentials of account {owner(cluster, stream.account)}",
+        (
+            replace(scale(stream.account, stream.name, 1, stream.config), account=stream.account),
+            Pause(10),
+            replace(
+                scale(stream.account, stream.name, stream.config.num_replicas, stream.config), account=stream.account
+            ),
+        ),
+        Risk.DISRUPTIVE,
+    )

@@ -1,0 +1,135 @@
+"""Remedies that restore a setting before the next start of a node loses data."""
+
+from __future__ import annotations
+
+import re
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Aside,
+    Cluster,
+    Inspect,
+    Mapping,
+    Move,
+    MoveAside,
+    Node,
+    NodePath,
+    Remedy,
+    Risk,
+    Seen,
+    SettingChange,
+    configured_system_account,
+    former_system_account,
+    on_each,
+)
+
+from ..common.former_names import former_name
+from ..common.wording import listing, verb
+from .commands import (
+    PREPARED_START,
+    STOP,
+    WAIT,
+    open_file,
+    with_action,
+)
+from .paths import storage_of
+from .procedures import node_named, step, them, while_stopped
+
+_KEY = re.compile(r"A[A-Z2-7]{55}")
+"""The public key of an account."""
+
+
+def restore_named_storage(cluster: Cluster, former: Mapping[str, str]) -> Remedy:
+    """Restore the names of servers and what they deleted under new ones; ``former`` are the names by node."""
+    changes = {}
+    for name in sorted(former):
+        node = node_named(cluster, name)
+        change = SettingChange("server_name", "set", former[name])
+        changes[name] = step(
+            "2. Restore the former server_name, and the storage from a backup",
+            open_file("nats.config", change=change),
+            Inspect(("ls", "-ld", NodePath(storage_of(node)))),
+            node=name,
+        )
+    return Remedy(
+        f"Restore the former server_name and a backup of the storage while {listing(changes)} "
+        f"{verb(len(changes), 'is', 'are')} stopped",
+        while_stopped(changes),
+        Risk.DISRUPTIVE,
+    )
+
+
+def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Give the state of the meta group to the new system account, or let the nodes start with the former one.
+
+    The state is in the directory of the system account. Return nothing where that is not the reason.
+    """
+    former = {
+        name: account for name in names if (account := former_system_account(node_named(cluster, name))) is not None
+    }
+    if not former or len({*former.values()}) > 1:
+        return ()
+    account = next(iter(former.values()))
+    back = Remedy(
+        f"Or restore the former nats.config of {listing(former)} before the next start, with system_account {account} "
+        "and its operator and resolver_preload",
+        (),
+    )
+    new = {configured_system_account(node_named(cluster, name).nats_config.get()) for name in former}
+    target = next(iter(new))
+    if len(new) > 1 or target is None or not _KEY.fullmatch(target) or not _KEY.fullmatch(account):
+        return (back,)
+    commands = [*step("1. Stop these nodes", *(replace(STOP, node=name) for name in former))]
+    for name in former:
+        node = node_named(cluster, name)
+        folder = f"{storage_of(node)}/jetstream"
+        is_there = isinstance(node.store, Seen) and target in node.store.value.accounts
+        commands += step(
+            "2. Rename the directory of the system account",
+            *((MoveAside(f"{folder}/{target}", Aside(f"{folder}.{target}")),) if is_there else ()),
+            Move(f"{folder}/{account}", f"{folder}/{target}"),
+            node=name,
+        )
+    commands += step("3. Start all nodes", *(replace(PREPARED_START, node=name) for name in former))
+    commands += step("4. Wait until the cluster is healthy, with credentials of the new system account", WAIT)
+    return (
+        Remedy(
+            f"Stop {them(tuple(former))}, and rename the directory of the former system_account before the next "
+            "start. It contains the state of the meta group",
+            tuple(commands),
+            Risk.DISRUPTIVE,
+        ),
+        back,
+    )
+
+
+def keep_name(cluster: Cluster, name: str) -> Remedy:
+    """Put the former server name back."""
+    node = node_named(cluster, name)
+    former = node.server.value.server_name if isinstance(node.server, Seen) else former_name(cluster, name)
+    return restore_setting(node, "server_name", former)
+
+
+def restore_setting(node: Node, key: str, value: str | None) -> Remedy:
+    """Set a key of nats.config back to the value that the server still runs with, which needs no restart."""
+    by_hand = restore_by_hand(node, key, value or "its former value")
+    if not value:
+        return by_hand
+    return with_action(by_hand, "config.set", "nats.config", (node.name,), key=key, operation="set", value=value)
+
+
+def restore_by_hand(node: Node, keys: str, former: str) -> Remedy:
+    """Let the operator edit nats.config; ``former`` is a value, or describes where to find it."""
+    return Remedy(
+        f"Set {keys} back to {former} in nats.config on {node.name} before the next start",
+        on_each((node.name,), open_file("nats.config")),
+    )
+
+
+def rejoin(node: Node) -> Remedy:
+    """Prepare the return of a node that runs alone. The next report knows which streams its start would delete."""
+    return Remedy(
+        f"Restore the cluster block in nats.config on {node.name}. Do not restart it yet. Run symphony-doctor again "
+        "with the directories of all nodes: it names the streams that you must save first",
+        on_each((node.name,), open_file("nats.config")),
+    )

@@ -1,0 +1,206 @@
+"""Procedures that put a store where its server looks for it."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    AnyStep,
+    Aside,
+    Cluster,
+    CopyFiles,
+    Inspect,
+    Iterable,
+    MakeDirectory,
+    Mapping,
+    Move,
+    MoveAside,
+    Node,
+    NodePath,
+    Remedy,
+    Risk,
+    Run,
+    SettingChange,
+    StreamKey,
+    on_each,
+)
+
+from ..common.wording import listing, verb
+from .commands import (
+    PREPARED_START,
+    STOP,
+    WAIT,
+    open_file,
+)
+from .paths import parent, storage_of, store_aside
+from .procedures import MOST_STREAMS, discard, node_named, step, them, while_stopped, whole_store
+
+
+def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False) -> Remedy:
+    """Move each store to where nats.config has it: one node after the other, so that the others keep the data.
+
+    ``changes`` are nodes with the directory in use and the configured one. With ``is_set`` that is yet to be set.
+    """
+    commands: list[AnyStep] = []
+    every = tuple(changes)
+    for name, used, configured in every:
+        if used == configured:
+            commands += step(
+                f"Mount or link the former store of {name} at {parent(used)} again",
+                Inspect(("findmnt", "-T", NodePath(parent(used)))),
+                node=name,
+            )
+            continue
+        if is_set:
+            commands += step(
+                f"Set jetstream.store_dir to {parent(configured)}",
+                open_file("nats.config", change=_store_dir(parent(configured))),
+                node=name,
+            )
+        commands += step(
+            f"Move the store of {name}",
+            STOP,
+            MakeDirectory(parent(configured)),
+            Move(used, configured),
+            PREPARED_START,
+            node=name,
+        )
+        commands += step(f"Wait until {name} is healthy, then continue", WAIT)
+    return Remedy(
+        f"Move the store of {listing(name for name, _, _ in every)} to the new directory"
+        + (", one node at a time" if len(every) > 1 else ""),
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def use_former_store(cluster: Cluster, paths: Mapping[str, str]) -> Remedy:
+    """Let the servers start with the directories that hold the streams, and keep what was written since."""
+    names = tuple(sorted(paths))
+    if _has_two_histories(cluster, names):
+        return _keep_both(cluster, names, "directories")
+    setting = {
+        name: step(
+            f"2. Set jetstream.store_dir to {parent(paths[name])}",
+            replace(
+                open_file("nats.config", change=_store_dir(parent(paths[name]))),
+                discards=whole_store(cluster, name),
+            ),
+            node=name,
+        )
+        for name in names
+    }
+    return Remedy(
+        f"Set store_dir to its former value on {listing(names)} while {them(names)} "
+        f"{verb(len(names), 'is', 'are')} stopped. Data written since then stays in the other directory",
+        while_stopped(setting),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _has_two_histories(cluster: Cluster, names: tuple[str, ...]) -> bool:
+    """Return whether a majority of the nodes has former stores, and the others continued with newer ones.
+
+    Whichever side wins deletes the streams of the other.
+    """
+    return cluster.majority <= len(names) < cluster.size
+
+
+def _keep_both(cluster: Cluster, names: tuple[str, ...], what: str) -> Remedy:
+    others = listing(node.name for node in cluster.nodes if node.name not in names)
+    return Remedy(
+        f"Keep these {what}. Do not use them while {others} {verb(cluster.size - len(names), 'uses', 'use')} "
+        "newer stores: one of them would delete the streams of the other. Decide which stores are right",
+        (),
+    )
+
+
+def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Remedy:
+    """Mount a disk that the store should be on. What the server has written without it is kept beside the mount point.
+
+    ``places`` are the nodes with the mount point and the path of the store. A disk that never had a store gets the
+    present one.
+    """
+    names = tuple(sorted(places))
+    if _has_two_histories(cluster, names):
+        return _keep_both(cluster, names, "disks")
+    mounting: dict[str, tuple[AnyStep, ...]] = {}
+    for name in names:
+        mount, store = places[name]
+        mounting[name] = (
+            MoveAside(store, Aside(mount), discards=whole_store(cluster, name)),
+            Run(("mount", NodePath(mount)), as_root=True),
+            Run(("sh", "-c", _FILL, "sh", NodePath(store), Aside(mount)), as_root=True),
+        )
+    commands: list[AnyStep] = []
+    if len(names) < cluster.majority:
+        for name in names:
+            commands += step(f"Mount the disk of {name}", STOP, *mounting[name], PREPARED_START, node=name)
+            commands += step(f"Wait until {name} is healthy, then continue", WAIT)
+    else:
+        commands += while_stopped({name: step("2. Mount the disk", *mounting[name], node=name) for name in names})
+    return Remedy(
+        f"Mount the disk while {listing(names)} {verb(len(names), 'is', 'are')} stopped. Data written since the start "
+        "is kept beside the mount point",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+_FILL = '[ -e "$1" ] || { mkdir -p "${1%/*}" && cp -a "$2" "$1"; }'
+"""Copies the store to a disk that has none."""
+
+
+def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tuple[StreamKey, ...]]]) -> Remedy:
+    """Take streams of one replica from the former store of their node: no other node has a copy that could differ.
+
+    ``unused`` are the nodes with the path of that store and its streams.
+    """
+    names = tuple(sorted(unused))
+    commands: list[AnyStep] = []
+    for name in names:
+        former, streams = unused[name]
+        node, moves = node_named(cluster, name), list[AnyStep]()
+        for key in streams[:MOST_STREAMS]:
+            below = f"/{key.account}/streams/{key.name}"
+            here, kept = f"{storage_of(node)}/jetstream{below}", replace(store_aside(node), below=below)
+            moves += (MoveAside(here, kept, discards=discard(node, (key,))), CopyFiles(former + below, name, here))
+        commands += step(f"Put the streams of {name} back while it is stopped", STOP, *moves, PREPARED_START, node=name)
+        commands += step(f"Wait until {name} is healthy, then continue", WAIT)
+    return Remedy(
+        f"Copy these streams from the former store of {listing(names)}"
+        + (", one node at a time" if len(names) > 1 else "")
+        + ". Data written since then is kept beside the store",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _store_dir(path: str) -> SettingChange:
+    return SettingChange("jetstream.store_dir", "set", path)
+
+
+def restore_storage(cluster: Cluster, name: str) -> Remedy:
+    """Look for the disk or a backup of it: nothing else has the data."""
+    storage = storage_of(node_named(cluster, name))
+    return Remedy(
+        f"Restore {storage} on {name} from a backup or from its former disk. Then start {name}",
+        on_each((name,), Inspect(("ls", "-ld", NodePath(storage))), Inspect(("findmnt", "-T", NodePath(storage)))),
+    )
+
+
+def use_own_store(node: Node, path: str) -> Remedy:
+    """Give a node a store of its own: it gets its streams from the other nodes."""
+    return Remedy(
+        f"Give {node.name} its own store. It copies its streams from the other nodes",
+        (
+            *step(f"1. Stop {node.name}", STOP, node=node.name),
+            *step(
+                f"2. Set jetstream.store_dir to {path}",
+                open_file("nats.config", change=_store_dir(path)),
+                node=node.name,
+            ),
+            *step(f"3. Start {node.name}", PREPARED_START, node=node.name),
+            *step("4. Wait until the cluster is healthy", WAIT),
+        ),
+        Risk.DISRUPTIVE,
+    )
