@@ -63,7 +63,8 @@ def _members(described: type) -> Iterator[tuple[str, str, str]]:
     body: list[Any] = [
         each
         for owner in described.__mro__
-        if owner.__module__.startswith(_DESCRIBED)
+        # a base that the API has is described once
+        if owner is described or (owner.__module__.startswith(_DESCRIBED) and owner.__name__ not in api.__all__)
         for each in _definitions(inspect.getsourcefile(owner) or "")[owner.__name__].body
         if owner is described or getattr(each, "name", "") != "__init__"
     ]
