@@ -1,6 +1,6 @@
-"""All that a rule may import: the snapshot, the decorator, and the words for findings.
+"""The API for checks: the snapshot, the ``check`` decorator, and the types for findings and remedies.
 
-A rule is a generator function of the snapshot that yields findings and gaps::
+A check is a generator function of the snapshot that yields findings and gaps::
 
     @check("ID001", name="operator-mismatch", severity=Severity.CRITICAL, needs=(Kind.OPERATOR,))
     def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
@@ -154,10 +154,10 @@ from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_
 from symphony_doctor.steps.containers import pod_of, start_pod
 
 VERSION = 7
-"""Raised with each addition that a rule may rely on; what an older version had stays. See docs/writing-a-check.md."""
+"""The API version. Each addition raises it, and nothing is removed. See docs/writing-a-check.md."""
 
 Hands = ActionIO
-"""The name in version 1."""
+"""The name of ``ActionIO`` in version 1."""
 
 T = TypeVar("T")
 
@@ -174,12 +174,12 @@ def check(
     compares: bool = False,
     repairs_start: bool = False,
 ) -> Callable[[RuleFunction], Check]:
-    """Make a rule of a function; nothing is registered, the loader collects what a module holds.
+    """Turn a function into a ``Check``. Nothing is registered: the loader finds the checks of a module.
 
-    ``transient`` says that a cluster that starts may show it for some minutes, and that it passes by itself.
-    ``protects_data`` puts its findings above all others. A check that ``compares`` nodes cannot pass on some of them.
-    With ``repairs_start``, its remedies may restart a node whose configuration or certificate is wrong.
-    Raises ``ValueError`` where the metadata cannot be right: it is reported as a broken plugin.
+    Set ``transient`` if the findings are normal for some minutes while a cluster starts. ``protects_data`` lists its
+    findings before all others. A check that ``compares`` nodes cannot pass on only some of them. With
+    ``repairs_start``, its remedies may restart a node whose configuration or certificate is wrong. Raises
+    ``ValueError`` for invalid metadata, which the doctor reports as a broken plugin.
     """
 
     def decorate(function: RuleFunction) -> Check:
@@ -204,9 +204,9 @@ def check(
 
 
 def _thresholds(function: RuleFunction) -> tuple[Parameter, ...]:
-    """Return the keyword-only arguments of a rule."""
+    """Return the thresholds of a check, which are its keyword-only arguments."""
     if inspect.isfunction(function) and not function.__code__.co_kwonlyargcount and not vars(function):
-        return ()  # as for most rules, and a signature takes longer than the rest of their import
+        return ()  # the usual case; inspect.signature would take longer than the rest of the import
     return tuple(
         Parameter(parameter.name, parameter.default)
         for parameter in inspect.signature(function).parameters.values()
@@ -215,11 +215,10 @@ def _thresholds(function: RuleFunction) -> tuple[Parameter, ...]:
 
 
 def known(cluster: Cluster, read: Callable[[Node], Evidence[T]]) -> tuple[dict[str, Seen[T]], tuple[Gap, ...]]:
-    """Read one kind of evidence of every node: values by node, and a gap for each that is lacking.
+    """Read one kind of evidence from every node. Return the values by node, and a gap for each unknown one.
 
-    A value of which a part is unknown (``Seen.lacking``) is among the values, and there is a gap as well. A node where
-    the thing is known to be absent is in neither: absence is evidence, and the rule that is about absence reads it by
-    itself.
+    A partly unknown value (``Seen.lacking``) is returned both as a value and as a gap. A value that is known to be
+    absent is in neither. A check about absence must read that evidence from the node directly.
     """
     values: dict[str, Seen[T]] = {}
     gaps: list[Gap] = []

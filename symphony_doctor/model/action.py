@@ -1,4 +1,4 @@
-"""Repairs as data: an action, a step that it would take, and the hands that it is given for it."""
+"""The types of repairs: an ``Action``, the ``Step`` that it plans, and the ``ActionIO`` that applies it."""
 
 from __future__ import annotations
 
@@ -18,30 +18,30 @@ PROCEDURE: Final = "nodes.procedure"
 
 
 class RepairRefused(Exception):  # noqa: N818 - named by what it is
-    """What the step rests on does not hold (any more): nothing was changed."""
+    """A precondition of the step does not hold. Nothing was changed."""
 
 
 class RepairFailed(Exception):  # noqa: N818 - named by what it is
-    """The change was not made: a server or the file system said no, in its own words."""
+    """A server or the file system rejected the change. The message contains its error."""
 
 
 class RepairUncertain(Exception):  # noqa: N818 - named by what it is
-    """The change was sent and no answer came: only another look can tell whether it was made."""
+    """The change was sent, but no response arrived. Only a new diagnosis shows whether it took effect."""
 
 
 class Access(Struct, frozen=True):
-    """Whose user a step needs: the account's public key, and all subjects that it publishes to."""
+    """The login that a step needs: the account's public key, and all subjects that the step publishes to."""
 
     account: str
     publish: tuple[str, ...]
 
 
 class Step(Struct, frozen=True):
-    """One change, ready to be made: all that is shown before anybody agrees to it.
+    """One planned change, with everything that the user sees before confirming it.
 
-    ``where`` is a file or an account, ``changes`` say what it will look like, secrets by fingerprint;
-    ``confirm`` is what must be typed for a destructive one. ``afterwards`` are commands that are left to
-    people; with ``waits`` the change takes effect only after them. ``operation`` is what it does to the data of
+    ``where`` is a file or an account. ``changes`` describe the result, with fingerprints in place of secrets.
+    ``confirm`` is the text that the user must type for a destructive step. ``afterwards`` are commands that the user
+    must run; with ``waits`` the change takes effect only after them. ``operation`` is the effect on the data of
     ``targets``, which are nodes or peer ids.
     """
 
@@ -59,50 +59,50 @@ class Step(Struct, frozen=True):
     targets: tuple[str, ...] = ()
 
     def __getitem__(self, name: str) -> str:
-        """Return one parameter; raise ``KeyError`` where it is not given."""
+        """Return a parameter by its name. Raises ``KeyError`` if it is missing."""
         return dict(self.parameters)[name]
 
 
 class Refusal(Struct, frozen=True):
-    """Reason why an action takes no step, in a sentence that says what would help."""
+    """The reason why an action plans no step, as a sentence that also names the next thing to do."""
 
     reason: str
 
 
 class NodeControl(Protocol):
-    """Files and service of one node, wherever it is."""
+    """The files and the service of one node, local or remote."""
 
     @property
     def host(self) -> str:
-        """Return what two nodes of one machine have in common."""
+        """Return the node's host, as a key for grouping nodes; empty for this machine."""
 
     def path(self, relative: str) -> str:
-        """Return a path that counts from the node's directory."""
+        """Resolve a path relative to the node's directory."""
 
     async def control(self, action: str) -> None:
         """Start or stop the node by its service manager."""
 
     async def read(self, path: str) -> bytes | None:
-        """Return a file, ``None`` where there is none."""
+        """Return the content of a file; ``None`` if it does not exist."""
 
     async def exists(self, path: str) -> bool:
         """Tell whether there is anything at a path."""
 
     async def write(self, path: str, content: bytes, kept: str) -> None:
-        """Replace a file in one step. The old one stays as ``kept``."""
+        """Replace a file atomically. The old one is kept as ``kept``."""
 
     async def execute(self, arguments: Sequence[str]) -> None:
         """Run a program in the node's directory."""
 
     async def copy(self, path: str, kept: str) -> None:
-        """Copy a directory, unless the copy exists; an incomplete one never has its name."""
+        """Copy a directory to ``kept``, unless that exists. Only a complete copy gets this name."""
 
     async def put_back(self, path: str, kept: str, *, is_new: bool) -> None:
-        """Let a kept file or directory take its former place."""
+        """Restore the backup ``kept`` to ``path``. With ``is_new``, ``path`` did not exist before the change."""
 
 
 class ActionIO(Protocol):
-    """All that an action can touch. What changes something is refused until ``began`` was called."""
+    """The requests, files and services that an action can use. Call ``began`` before any change."""
 
     @property
     def now(self) -> float:
@@ -110,31 +110,34 @@ class ActionIO(Protocol):
 
     @property
     def mark(self) -> str:
-        """Return the number of the step, which ends the names of kept files."""
+        """Return the id of the step, which is the suffix of its backup names."""
 
     def node(self, name: str) -> NodeControl:
-        """Return the files and the service of a node; raise ``RepairRefused`` where they cannot be controlled."""
+        """Return the files and the service of a node. Raises ``RepairRefused`` if they cannot be controlled."""
 
     async def send(self, node: str, arguments: Sequence[str], other: str, reading: Sequence[str]) -> None:
-        """Run a program on a node, and another one on ``other`` that reads what the first one writes."""
+        """Run ``arguments`` on ``node``, and pipe the output to the command ``reading`` on ``other``."""
 
     async def configuration(self, node: str, source: str, replaced: Collection[str]) -> Mapping[str, bytes]:
-        """Compose the files that a node gets with the identity of another one, by path.
+        """Return the configuration files, by path, that give ``node`` the identity of ``source``.
 
-        ``replaced`` are all nodes that get it; the others are members already.
+        ``replaced`` are all nodes that get this identity. The other nodes already have it.
         """
 
     async def join(self, nodes: Sequence[str]) -> str:
-        """Make a cluster of nodes that keeps the data of the first one; raise ``RepairFailed``."""
+        """Join nodes into a cluster that keeps the data of the first one. Raises ``RepairFailed``."""
 
     async def until_healthy(self, codes: Sequence[str], seconds: float) -> None:
-        """Wait until the checks with these codes find nothing; raise ``RepairFailed`` when time is over."""
+        """Wait until the checks with these codes find nothing. Raises ``RepairFailed`` after ``seconds``."""
 
     async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
-        """Ask as the step's account and return the answer; raise ``RepairFailed`` or ``RepairUncertain``."""
+        """Send a request as the step's account and return the response.
+
+        Raises ``RepairFailed`` or ``RepairUncertain``.
+        """
 
     async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
-        """Ask every server; return the answers as soon as ``expect`` are there, or after a time."""
+        """Send a request to all servers, and return up to ``expect`` responses that arrive in time."""
 
     async def change(self, subject: str, body: object) -> dict[str, Any]:
         """Send a request that changes something, after ``began``."""
@@ -143,28 +146,28 @@ class ActionIO(Protocol):
         """Send a change to every server, after ``began``."""
 
     async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Ask again and again until the condition holds or time is over; tell which."""
+        """Poll until the condition holds or ``seconds`` have passed. Return true if it holds."""
 
     async def read(self, path: str) -> bytes | None:
-        """Read a file of a node's directory; ``None`` where there is none.
+        """Read a file in a node's directory; ``None`` if it does not exist.
 
-        That of another host is ``ssh://HOST/PATH``, here and below.
+        In this and the following methods, a path on another host has the form ``ssh://HOST/PATH``.
         """
 
     def keep(self, content: bytes) -> str:
-        """Put a copy beside the journal and return its path."""
+        """Store a backup of ``content`` next to the journal, and return its path."""
 
     def began(self, before: Mapping[str, object]) -> None:
-        """Write to the journal what is going to be replaced; a change that is not in it is not made."""
+        """Write the state that the step will replace to the journal. Changes are refused until this is done."""
 
     def kept_name(self, path: str) -> str:
         """Return the name that ``replace`` gives to the old file."""
 
     async def replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool = True) -> None:
-        """Replace a file in one step, if it still is ``expected``; ``None`` stands for no file."""
+        """Replace a file atomically if it still has the ``expected`` content. ``None`` stands for no file."""
 
     async def discard(self, path: str, kept: str, expected: str) -> bool:
-        """Remove the old file that stays beside ``path`` if its SHA-256 is ``expected``; tell whether it was there."""
+        """Remove the backup ``kept`` of ``path`` if its SHA-256 is ``expected``. Return true if it existed."""
 
 
 PlanFunction: TypeAlias = Callable[[Mapping[str, str], Cluster], tuple[Step, ...] | Refusal]
@@ -173,12 +176,12 @@ UndoFunction: TypeAlias = Callable[[Step, Mapping[str, Any], ActionIO], Awaitabl
 
 
 class Action(Struct, frozen=True, metaclass=Version1Arguments):
-    """A kind of repair, apart from the rules that propose it.
+    """A kind of repair. Remedies of any check can refer to it by ``name``.
 
-    ``plan`` is pure: parameters and snapshot to steps, or why not. ``apply`` makes one step and says in
-    a sentence what it did; ``undo`` is given what the journal has of it, and is ``None`` where
-    ``why_no_undo`` says why. ``needs_quorum``: it changes replicas or peers, and is refused while the
-    quorum is lost or at risk.
+    ``plan`` is a pure function from the parameters and the snapshot to steps, or to a refusal. ``apply`` makes one step
+    and returns a sentence on the result. ``undo`` receives the state that ``apply`` wrote to the journal. If it is
+    ``None``, ``why_no_undo`` is the reason. With ``needs_quorum``, the action changes replicas or peers, and is refused
+    while the quorum is lost or at risk.
     """
 
     name: str
@@ -189,7 +192,7 @@ class Action(Struct, frozen=True, metaclass=Version1Arguments):
     why_no_undo: str = ""
     needs_quorum: bool = True
     repairs_identity: bool = False
-    """it is done while the identities of the nodes differ, when nothing else is"""
+    """it may run while the identities of the nodes differ, which blocks all other actions"""
     origin: str = ""
     scales: bool = False
-    """its steps give ``stream`` of ``account`` the number ``replicas``: the preflight and the ledger apply to them"""
+    """its steps scale ``stream`` of ``account`` to ``replicas``, so the preflight and the ledger apply to them"""

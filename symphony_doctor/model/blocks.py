@@ -33,7 +33,7 @@ class Block(Struct, frozen=True):
 
 
 class _Part(Struct, frozen=True):
-    """Commands for some hosts, none for the doctor's machine; without commands, a ``task`` for a person."""
+    """Commands for some ``hosts`` (none means the doctor's machine), or else a ``task`` for a person."""
 
     hosts: tuple[str, ...]
     headings: tuple[str, ...]
@@ -83,7 +83,7 @@ def _parts(commands: list[Command], *, in_order: bool) -> list[_Part]:
 
 
 def _possible(commands: list[Command]) -> Iterator[Command]:
-    """Leave out the commands of a node beside one that cannot be printed: each relies on those before it."""
+    """Yield the commands, but for a node with an unprintable one only that: each relies on those before it."""
     for _, group in groupby(commands, lambda command: command.node):
         of_node = list(group)
         yield from [*{explanation(each): each for each in of_node if explanation(each)}.values()] or of_node
@@ -113,12 +113,12 @@ def _content(part: _Part) -> tuple[str, ...]:
 
 
 def _chained(commands: tuple[Command, ...]) -> tuple[str, ...]:
-    """Join changes with ``&&``. What only reads stands last, and also runs after a failure, which it may explain."""
+    """Join commands with ``&&``. Read-only ones come last and run even after a failure, which they may explain."""
     lines = []
     for at, command in enumerate(commands):
         line = command_line(command)
         if command.in_background and at:
-            # or the commands before it would go to the background too
+            # without braces, the commands before it would go to the background too
             line = f"{{ {line}; }}"
         goes_on = at + 1 < len(commands) and not commands[at + 1].only_reads
         lines.append(f"{line} &&" if goes_on else line)

@@ -1,7 +1,7 @@
 """Commands for people to paste: argument lists, and the one place where they are quoted for a shell.
 
-Tenants choose names of streams, buckets and accounts, and a bundle can contain any text. So a command is never
-built as text: it is a list of arguments, and what a shell treats specially is a field of its own.
+Tenants choose names of streams, buckets and accounts, and a bundle can contain any text. So a command is never built as
+text. It is a list of arguments, and pipes and redirections are separate fields.
 """
 
 from __future__ import annotations
@@ -16,34 +16,34 @@ from typing import Final
 from msgspec import Struct
 
 EDITOR: Final = "${EDITOR:-vi}"
-"""The program of a command that stands for a person who edits files: reports show an instruction."""
+"""The placeholder program for a manual edit. Reports show an instruction instead of the command."""
 
 EXPORT_CREDENTIALS: Final = (
     "# First save the output of cirata nats credentials for this account as FILE, and run export NATS_CREDS=FILE"
 )
-"""What a person does before commands for an account whose credentials the doctor does not know."""
+"""The instruction that precedes commands for an account whose credentials the doctor does not have."""
 
 IN_BACKGROUND: Final = " >/dev/null & sleep 3"
 """The end of a line whose program keeps running."""
 
 _LONGEST: Final = 4096
-"""Characters of an argument: as many as the longest path has."""
+"""The maximum length of an argument, which is that of the longest path."""
 
 _LONGEST_SHOWN: Final = 80
-"""Characters that are shown of an argument that makes a command impossible."""
+"""The maximum length at which an unusable argument is shown."""
 
 _LONGEST_COMMENT: Final = 1000
-"""Characters of what a person must read whole: the heading of a step, the path of a file, a new value."""
+"""The maximum length of a text that a person must read whole, such as a heading, a path or a new value."""
 
 _PLAIN: Final = re.compile(r'[\w ,./:-]*|"[\w ,./:-]*"')
-"""A comment in which no shell finds anything special, should it not take the line for a comment."""
+"""A comment without characters that are special to a shell, in case the shell does not treat it as a comment."""
 
 _SYNTAX: Final = re.compile(r"[|&;<>()]+|\d*[<>].*|.*[;&]")
-"""A word that a shell takes for an operator or a redirection."""
+"""A word that a shell reads as an operator or a redirection."""
 
 
 class Operation(StrEnum):
-    """What a step does to a node, as far as its data is concerned."""
+    """The effect of a step on a node, as far as it matters for the node's data."""
 
     START = "start"
     RESTART = "restart"
@@ -55,11 +55,11 @@ class Operation(StrEnum):
 
 
 class SettingChange(Struct, frozen=True):
-    """A change of one setting, for the person who edits the file.
+    """A change of one setting in a configuration file.
 
-    ``operation`` is ``set``, ``add`` or ``remove`` with the ``value``, or ``copy`` with the node that has the right
-    value; without one the title of the remedy describes the change. ``line`` and ``old`` are empty where unknown.
-    Values have the quotation marks that the file needs.
+    ``operation`` is ``set``, ``add`` or ``remove`` with the ``value``, or ``copy`` with the name of the node that has
+    the right value. Without an operation, the title of the remedy describes the change. ``line`` and ``old`` are empty
+    if unknown. Values have the quotation marks that the file needs.
     """
 
     key: str
@@ -70,10 +70,10 @@ class SettingChange(Struct, frozen=True):
 
 
 class Discard(Struct, frozen=True):
-    """Copies of streams, by account and name, that a command gives up; see ``model.copies``.
+    """The copies of ``streams``, by account and name, that a command discards; see ``model.copies``.
 
-    They are those of ``node``, and the copies of ``source`` take their place, else those of each stream's leader.
-    Without a node, the streams are scaled to ``replicas``.
+    The copies on ``node`` are replaced by those on ``source``, or else by those of each stream's leader. Without a
+    node, the streams are scaled to ``replicas``.
     """
 
     streams: tuple[tuple[str, str], ...]
@@ -83,13 +83,12 @@ class Discard(Struct, frozen=True):
 
 
 class Command(Struct, frozen=True, tag=True):
-    """One command line: a program and its arguments, which reach it exactly as they are here.
+    """One command line: a program and its arguments, which the program receives unchanged.
 
     ``node`` is the host that it must run on; ``None`` is any machine that reaches the cluster. ``input`` is the file
-    that standard input is read from, ``pipe`` a second program that reads what the first one writes, ``then`` a
-    program that runs only after the others succeeded. ``comment`` is a heading such as the service manager that the
-    command is for. ``withheld`` says why the command cannot be shown: an explanation that names the last argument
-    stands in its place.
+    for standard input. ``pipe`` is a second program that reads the output of the first. ``then`` is a program that runs
+    only if the others succeed. ``comment`` is a heading, such as the name of a service manager. ``withheld`` is the
+    reason why the command cannot be shown. An explanation that names the last argument is then shown instead.
     """
 
     arguments: tuple[str, ...]
@@ -100,14 +99,14 @@ class Command(Struct, frozen=True, tag=True):
     comment: str = ""
     withheld: str = ""
     operation: Operation | None = None
-    """what it does to the data of ``target``, else of ``node``; see ``model.prediction``"""
+    """its effect on the data of ``target``, or else of ``node``; see ``safety.prediction``"""
     target: str | None = None
     is_prepared: bool = False
-    """Tells that earlier steps of the remedy keep the data: a forecast from the state of now does not apply"""
+    """earlier steps of the remedy keep the data, so a forecast from the present state does not apply"""
     change: SettingChange | None = None
-    """what to edit in the file that it opens"""
+    """the change to make in the file that the command opens"""
     configuration_of: str | None = None
-    """the node whose configuration ``node`` gets, with names and addresses of its own"""
+    """the node whose configuration ``node`` gets, except for names and addresses"""
     account: str | None = None
     """the public key of the account whose credentials it needs; ``None`` for the account that the finding is about"""
     needs_credentials: bool = False
@@ -129,14 +128,14 @@ class Command(Struct, frozen=True, tag=True):
 
 
 def path_argument(path: str) -> str:
-    """Return a path in a form that no program takes for an option, an editor's command or a remote file."""
+    """Return a path in a form that no program mistakes for an option, an editor's command or a remote file."""
     first = path.partition("/")[0]
     is_plain = path.startswith("/") or ((first[:1].isalnum() or first[:1] in {".", "_"}) and ":" not in first)
     return path if is_plain else f"./{path}"
 
 
 def command_of(text: str) -> Command:
-    """Return the command that a constant text means; text that was put into it is quoted, whatever it contains."""
+    """Parse a string into a command. Shell syntax is never interpreted: such a command is withheld."""
     if text.startswith("#"):
         return Command((), comment=text.lstrip("# "))
     if not text.isprintable():
@@ -157,16 +156,16 @@ def shell_line(*arguments: str) -> str:
 
 
 def confirmation(name: str) -> str:
-    """Return the option that confirms the loss of something by its name, ready to paste."""
+    """Return the ``--yes-destructive`` option that confirms the loss of ``name``, ready to paste."""
     return shell_line(*((f"--yes-destructive={name}",) if name.startswith("-") else ("--yes-destructive", name)))
 
 
 def paste_lines(commands: Iterable[Command | str], *, in_order: bool) -> tuple[str, ...]:
-    """Return commands as single lines, for programs. People get ``model.blocks``.
+    """Return commands as single lines, for machine-readable output. For display, see ``model.blocks``.
 
-    Comments have the headings and, where nodes need different commands, the node that the next lines are for.
-    A command that cannot be pasted safely is replaced by a comment that explains it. With ``in_order`` the other
-    commands for that node are left out too, because each relies on those before it.
+    Comments contain the headings and, if nodes need different commands, the node for the next lines. A command that
+    cannot be pasted safely is replaced by a comment that explains it. With ``in_order`` the other commands for that
+    node are omitted too, because each relies on those before it.
     """
     blocks = lines_by_node(commands, in_order=in_order)
     if len({lines for _, lines in blocks}) <= 1:
@@ -181,7 +180,7 @@ def paste_lines(commands: Iterable[Command | str], *, in_order: bool) -> tuple[s
 def lines_by_node(
     commands: Iterable[Command | str], *, in_order: bool
 ) -> tuple[tuple[str | None, tuple[str, ...]], ...]:
-    """Return the same lines in blocks, each with the node that it must be pasted on; ``None`` is any machine."""
+    """Return the lines of ``paste_lines`` in groups, each with its node; ``None`` is any machine."""
     every = [command_of(each) if isinstance(each, str) else each for each in commands]
     return tuple(
         (node, _block(tuple(group), in_order=in_order)) for node, group in groupby(every, lambda command: command.node)
@@ -212,7 +211,7 @@ def _lines(commands: Iterable[Command]) -> Iterator[str]:
 
 
 def edit_instruction(command: Command) -> str:
-    """Return a comment that says which file to edit, and how: ``# Edit FILE line N: change KEY from OLD to NEW``."""
+    """Return the comment for a manual edit: ``# Edit FILE line N: change KEY from OLD to NEW``."""
     files = " and ".join(harmless(each) for each in command.arguments[1:])
     change = command.change
     if change is None:
@@ -228,7 +227,7 @@ def edit_instruction(command: Command) -> str:
 
 
 def explanation(command: Command) -> str:
-    """Return a comment that says why a command is not shown; nothing where it can be pasted."""
+    """Return a comment that explains why a command is not shown; empty if it can be pasted."""
     if command.withheld:
         return f"# No command for {harmless(command.arguments[-1], _LONGEST_SHOWN)}: {command.withheld}"
     for text in (*command.arguments, command.input or "", *command.pipe, *command.then):
@@ -239,7 +238,7 @@ def explanation(command: Command) -> str:
 
 
 def harmless(text: str, most: int = _LONGEST_COMMENT) -> str:
-    """Return a text for a comment: zsh runs comments that are pasted into it, unless it is told otherwise."""
+    """Escape a text for a shell comment. By default, interactive zsh runs pasted comments as commands."""
     shown = "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
     shown = shown.replace("##", "# #")
     if len(shown) > most:
@@ -267,10 +266,10 @@ def _join(arguments: tuple[str, ...]) -> str:
 
 
 def _quote(argument: str) -> str:
-    """Quote one argument: the only place where that is done.
+    """Quote one argument for a shell. No other code does that.
 
-    A backslash is quoted by itself, as fish takes it for an escape within single quotes. zsh replaces a word that
-    begins with an equals sign by the path of a program. CI systems obey ``##[command]`` in whatever is printed.
+    A backslash is quoted separately, because fish treats it as an escape within single quotes. zsh replaces a word that
+    begins with an equals sign by the path of a program. CI systems obey ``##[command]`` in any output.
     """
     quoted = '"\\\\"'.join(map(shlex.quote, argument.split("\\")))
     if quoted.startswith("="):

@@ -1,4 +1,4 @@
-"""Files of nodes in containers: where each is kept, how a person edits it, and whether a change would last."""
+"""Files of nodes in containers: their volumes, how a person edits them, and whether a change would last."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ def keeps_name(pod: Pod) -> bool:
 
 
 def loses_data(node: Node) -> bool:
-    """Tell whether a restart deletes the data of a node: that of a pod makes a new container.
+    """Tell whether a restart may delete the data of a node, as in a pod, which gets a new container.
 
-    Only what is known to be on a persistent volume, or not to exist, is safe.
+    The store is safe only if it is known to be on a persistent volume, or not to exist.
     """
     if not isinstance(node.pod, Seen) or not node.pod.value.namespace:
         return False
@@ -37,7 +37,7 @@ def loses_data(node: Node) -> bool:
 
 
 def edit_command(pod: Pod, path: str) -> tuple[str, ...]:
-    """Return the command with which a person edits a file of a container where it is kept."""
+    """Return the command that edits a file of a container, or the ConfigMap or Secret that it comes from."""
     if not pod.namespace:
         return ("docker", "exec", "-it", pod.name, "vi", path)
     kubectl = ("kubectl", "-n", pod.namespace)
@@ -48,7 +48,7 @@ def edit_command(pod: Pod, path: str) -> tuple[str, ...]:
 
 
 def why_unchangeable(pod: Pod, path: str) -> str:
-    """Return why a change of a file is impossible or would not last; nothing where it would."""
+    """Return why a change of a file is impossible or would not last; empty if it would last."""
     if not pod.namespace:
         return ""
     mount = pod.mount(path)

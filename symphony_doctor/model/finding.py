@@ -15,8 +15,8 @@ from symphony_doctor.model.steps import AnyStep
 class Severity(IntEnum):
     """How bad a finding is; greater is worse.
 
-    critical: data loss or split brain is possible now; error: redundancy or service is lost;
-    warning: will become one; info: worth knowing.
+    critical: data loss or split brain is possible now. error: redundancy or service is lost. warning: it will become an
+    error. info: worth knowing.
     """
 
     INFO = 1
@@ -39,7 +39,7 @@ class Risk(StrEnum):
 
 
 class Subject(Struct, frozen=True):
-    """The one thing a finding is about; with the code it makes the finding's identity.
+    """The object that a finding is about. Together with the check's code, it identifies the finding.
 
     ``kind`` is one of cluster, node, account, stream, route, setting, file, certificate. ``account`` is the public
     key that a stream belongs to.
@@ -51,7 +51,7 @@ class Subject(Struct, frozen=True):
 
 
 class EvidenceEntry(Struct, frozen=True):
-    """One line of proof: who says so (a node), where it stands, what was expected, what is there."""
+    """One line of evidence: its ``source``, such as a node, its location, and the expected and actual values."""
 
     source: str
     where: str
@@ -62,9 +62,9 @@ class EvidenceEntry(Struct, frozen=True):
 class Remedy(Struct, frozen=True):
     """A way to repair: its steps, and the action with which the doctor can do it.
 
-    A check gives its steps as ``commands``. The engine moves them to ``procedure``, and puts the ``Command`` values
-    that print them in their place. ``parameters`` are the arguments of the action, by name; they hold no secret.
-    ``refused_action`` would destroy data now: the title says why.
+    A check passes its steps as ``commands``. The engine moves them to ``procedure``, and puts the ``Command`` values
+    that print them in their place. ``parameters`` are the arguments of the action, by name; they contain no secret.
+    ``refused_action`` is an action that would destroy data now; the title then has the reason.
     """
 
     title: str
@@ -86,7 +86,7 @@ class Remedy(Struct, frozen=True):
 
     @property
     def steps(self) -> tuple[tuple[str | None, tuple[str, ...]], ...]:
-        """Return the same lines in groups, each with its node."""
+        """Return the command lines in groups, each with its node."""
         return lines_by_node(self._printed, in_order=self.risk is not Risk.SAFE)
 
     @property
@@ -103,7 +103,7 @@ class Remedy(Struct, frozen=True):
 
 
 class Finding(Struct, frozen=True):
-    """A problem that a rule saw. ``severity`` is the rule's own where it is ``None``."""
+    """A problem that a check found. If ``severity`` is ``None``, the check's severity applies."""
 
     title: str
     detail: str
@@ -115,13 +115,13 @@ class Finding(Struct, frozen=True):
     is_independent: bool = False
     """the evidence excludes every other cause: no other finding explains it"""
     decision: str = ""
-    """what only a person can decide before it is repaired, in an imperative sentence without a full stop"""
+    """the decision that a person must make before the repair, as an imperative sentence without a full stop"""
     former_subjects: tuple[Subject, ...] = ()
-    """those of the findings that an earlier release reported in its place: mutes and baselines of all these apply"""
+    """the subjects under which earlier releases reported this finding; their mutes and baselines still apply"""
 
 
 class Gap(Struct, frozen=True):
-    """Evidence that a rule needed and did not have: without a finding it makes the rule ``skipped``."""
+    """Evidence that a check needs but lacks. A check with a gap and no finding is ``skipped``."""
 
     node: str | None
     missing: Missing

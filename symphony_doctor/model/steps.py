@@ -170,7 +170,7 @@ class Wait(RemedyStep, frozen=True):
 
 
 class Pause(RemedyStep, frozen=True):
-    """Wait for a timer of the servers that gives no sign when it has run."""
+    """Wait a fixed time, for a timer of the servers whose end cannot be observed."""
 
     seconds: int
 

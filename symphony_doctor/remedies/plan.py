@@ -1,4 +1,4 @@
-"""From a report and a snapshot to a plan: pure, so that the same evidence gives the same plan."""
+"""The planning of repairs from a report and a snapshot. It is pure: the same evidence gives the same plan."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ def make_plan(
     *,
     extra: Mapping[str, str] | None = None,
 ) -> Plan:
-    """Plan the first action of each finding that has one: root causes first, of these the harmless first.
+    """Plan the first action of each finding that has one: root causes first, then by ascending risk.
 
-    A finding that another one explains is planned behind that one, where that one is repaired at once: it
-    is left out if it is gone by then. Behind one that waits for people it would be in vain. ``extra`` are
-    parameters that people give, such as which nodes are lost.
+    A finding that another one explains is planned after its cause, and is skipped if it is gone by then. It is not
+    planned if the repair of its cause waits for a person. ``extra`` are parameters from the user, such as the lost
+    nodes.
     """
     by_name = {action.name: action for action in actions}
     by_id = {found.id: found for found in report.findings}
@@ -53,7 +53,7 @@ def make_plan(
         if root != found.id and root not in repaired:
             continue
         remedy = proposal(found)
-        # what is explained by a fault that is repaired is no decision of its own
+        # only root causes are listed as declined
         is_root = root == found.id
         if is_root and remedy is not None and remedy.refused_action is not None:
             declined.append(
@@ -92,7 +92,7 @@ def make_plan(
 
 
 def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, Action]) -> dict[Step, str]:
-    """Return the steps for whose replicas there is no room once those before them are made, with what is needed."""
+    """Return the scaling steps that do not fit after the earlier ones, each with the reason."""
     by_stream: dict[tuple[str, str], list[Step]] = {}
     for step in steps:
         if actions[step.action].scales:
@@ -115,7 +115,7 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
 
 
 def proposal(found: ReportedFinding) -> Remedy | None:
-    """Return the remedy that the doctor carries out: the first with an action, else the first one if it can be."""
+    """Return the remedy to apply: the first with an action, else the first remedy if it is a procedure."""
     remedies = found.finding.remedies
     chosen = next((each for each in remedies if each.action or each.refused_action), None)
     return chosen or next((each for each in remedies[:1] if is_procedure(each)), None)
@@ -124,7 +124,7 @@ def proposal(found: ReportedFinding) -> Remedy | None:
 def steps_of(
     remedy: Remedy, cluster: Cluster, actions: Mapping[str, Action], reach: RepairAccess, extra: Mapping[str, str]
 ) -> tuple[Step, ...] | Refusal:
-    """Return the steps that a remedy comes to, or why it is not done."""
+    """Return the steps for a remedy, or the reason why it is refused."""
     action = actions.get(remedy.action or PROCEDURE)
     if action is None:
         return Refusal(f"unknown action {remedy.action}")
@@ -156,7 +156,7 @@ def steps_of(
 
 
 def _with_key(step: Step, reach: RepairAccess, cluster: Cluster) -> Step:
-    """Say where a step needs a temporary signing key."""
+    """Add a note to a step's changes if it needs a temporary signing key."""
     if step.access is None or reach.has_key(step.access.account, cluster):
         return step
     return replace(
@@ -207,7 +207,7 @@ def _not_controlled(names: list[str], reach: RepairAccess) -> str:
 
 
 def _with_cost(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]) -> Step | Refusal:
-    """Add the streams that a step concerns; refuse it where a report would not recommend it, in the same words."""
+    """Add the affected streams to a step's changes, or refuse it with the same message as a report."""
     wanted = operations((*typed(step.afterwards), *procedure))
     if step.operation is not None:
         wanted[step.operation] = (*wanted.get(step.operation, ()), *step.targets)

@@ -81,7 +81,7 @@ class Gate:
         return len(up & quorum.members - absent) >= quorum.needed
 
     def serves(self, names: Iterable[str]) -> bool:
-        """Return whether other nodes may rely on one of these: it is not known to be down or cut off."""
+        """Return whether other nodes may rely on one of these nodes. False only if each is down or cut off."""
         idle = {node.name for node in self._cluster.nodes if node.is_down} | absent_members(self._cluster)
         return self._cluster.size > 1 and not idle.issuperset(names)
 
@@ -95,7 +95,7 @@ class Gate:
     def objections(self, names: Iterable[str], operation: Operation = Operation.RESTART) -> tuple[Objection, ...]:
         """Return the reasons not to start, stop or restart nodes for a repair; none if it is known to be safe.
 
-        Unlike ``ok-to-stop``, this allows for a node that serves nobody, such as one that hangs.
+        Unlike ``ok-to-stop``, this permits a node that serves no client, such as one that hangs.
         """
         nodes = tuple(names)
         if operation is Operation.START:

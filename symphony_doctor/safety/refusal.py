@@ -17,7 +17,7 @@ _MOST_NAMED: Final = 3
 
 
 def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
-    """Return what steps do to the data of which nodes, without those that earlier steps prepare."""
+    """Return the nodes of each operation in some steps. Steps with ``is_prepared`` are skipped."""
     found: dict[Operation, dict[str, None]] = {}
     for step in steps:
         if step.operation is not None and step.subject is not None and not step.is_prepared:
@@ -26,21 +26,21 @@ def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
 
 
 def refusal(operation: Operation, loss: Loss, code: str | None = None) -> str:
-    """Say why a step must not be taken yet, and the rule whose finding has the safe procedure."""
+    """Return the message that refuses a step, with the ``code`` of the check that has the safe procedure."""
     return f"Do not {operation} {loss.node} yet: {danger_words(loss)}" + (
         f". See {code} for the safe procedure" if code else ""
     )
 
 
 def objection(operation: Operation, forecast: Forecast) -> str:
-    """Say why a step must not be taken yet; return nothing only if it is known to be safe."""
+    """Return the reason why a step must not be taken yet; empty only if it is known to be safe."""
     for risk in forecast.risks:
         return refusal(operation, risk) if isinstance(risk, Loss) else condition(operation, forecast)
     return ""
 
 
 def danger_words(loss: Loss | PossibleLoss) -> str:
-    """Say what a step would do to the data or to the cluster, or what is unknown about that."""
+    """Describe the loss that a step would cause, or the missing evidence for a possible loss."""
     if isinstance(loss, PossibleLoss):
         return f"a loss of data cannot be excluded ({loss.missing.why})"
     what = f"{len(loss.streams)} streams" if len(loss.streams) != 1 else f"stream {loss.streams[0].name}"
@@ -57,7 +57,7 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
 
 
 def condition(operation: Operation, forecast: Forecast) -> str:
-    """Say what must be known before a step, as data could be lost."""
+    """Return the instruction to verify that a step with an unknown effect loses no data."""
     names = ", ".join(dict.fromkeys(risk.node for risk in forecast.risks))
     if operation is Operation.START:
         return (
@@ -68,13 +68,13 @@ def condition(operation: Operation, forecast: Forecast) -> str:
 
 
 def copy_refusal(cost: Cost) -> str:
-    """Say why copies must stay: those that would take their place have only a part of their messages."""
+    """Return the message that refuses to discard copies whose replacements lack messages."""
     nodes = join_names(dict.fromkeys(each.node for each in cost.conflicts))
     return f"Keep the data of {nodes}. It has messages that would be lost. {_numbers(cost.conflicts)}"
 
 
 def copy_condition(cost: Cost) -> str:
-    """Say what a person must decide or find out before copies are given up, with the numbers."""
+    """Return the instruction to decide or verify before copies are discarded, with their message counts."""
     sentences = []
     if cost.conflicts:
         nodes = join_names(dict.fromkeys(each.node for each in cost.conflicts))
@@ -91,7 +91,7 @@ def copy_condition(cost: Cost) -> str:
 
 def _numbers(conflicts: Iterable[Conflict]) -> str:
     by_stream: dict[tuple[str, str], dict[str, None]] = {}
-    # what Symphony creates by itself says least about a choice
+    # system buckets last: they help least with the decision
     for each in sorted(conflicts, key=lambda each: each.stream.name in SYSTEM_BUCKETS):
         copies = by_stream.setdefault((each.stream.account, each.stream.name), {})
         copies[f"{each.discarded.numbers if each.discarded else 'an unknown number of messages'} on {each.node}"] = None

@@ -33,7 +33,7 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
 
 
 def route_certificate_doubt(cluster: Cluster, node: Node) -> str:
-    """Return a doubt if a node's own CA file rejects its certificate, and those of the others were not read."""
+    """Return a doubt if a node's CA file rejects its own certificate, and the others' CA files were not read."""
     own = _trust(node)
     if cluster.size == 1 or own is None or own.accepts(own) or all(map(_trust, cluster.nodes)):
         return ""

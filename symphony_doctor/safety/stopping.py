@@ -24,7 +24,7 @@ from symphony_doctor.safety.rejoining import route_certificate_doubt, route_cert
 class StoppedStream(Struct, frozen=True):
     """A stream that would have ``left`` replicas that are up and in sync, of which it needs ``needed``.
 
-    ``behind`` are the replicas that stay up and lack messages. A mirror is one only if its origin cannot fill it again.
+    ``behind`` are the replicas that stay up and lack messages. A mirror counts only if its origin cannot refill it.
     """
 
     stream: Stream
@@ -34,11 +34,11 @@ class StoppedStream(Struct, frozen=True):
 
 
 class Stopping(Struct, frozen=True):
-    """What happens when ``nodes`` are stopped together.
+    """The predicted effects of stopping ``nodes`` together.
 
-    ``peers_left`` of the meta group would be up, of which it needs ``peers_needed``. ``dangers`` are what the next
-    start of the nodes would delete. ``mirrors`` counts mirrors that pause: they fill up again after the start.
-    ``unknown`` are the reasons why the answer could be wrong, by node. ``down`` are those of the nodes that are down.
+    ``peers_left`` peers of the meta group would be up, and it needs ``peers_needed``. ``dangers`` are the losses at the
+    next start of the nodes. ``mirrors`` counts the mirrors that pause and refill after the start. ``unknown`` are the
+    reasons why the prediction could be wrong, by node. ``down`` are those of the nodes that are already down.
     """
 
     nodes: tuple[str, ...]
@@ -55,9 +55,9 @@ class Stopping(Struct, frozen=True):
     unstartable: tuple[str, ...] = ()
     """nodes whose server refuses to start again with its present configuration"""
     loading: tuple[str, ...] = ()
-    """nodes whose server still loads its streams: a stop makes it begin again"""
+    """nodes whose server is still loading its streams, and would begin again after a stop"""
     lost: tuple[OnlyCopy, ...] = ()
-    """what these nodes alone have in memory"""
+    """the data that exists only in the memory of these nodes"""
     stopped_consumers: tuple[PlacedConsumer, ...] = ()
     """durable consumers that have no quorum without these nodes"""
     needs_second_sample: bool = False
@@ -65,7 +65,7 @@ class Stopping(Struct, frozen=True):
     refused: tuple[tuple[str, str], ...] = ()
     """nodes whose certificate keeps them from opening their routes again, each with the reason"""
     volatile: tuple[str, ...] = ()
-    """pods whose store is not known to be on a persistent volume"""
+    """pods whose store may not be on a persistent volume"""
     is_blind: bool = False
     """the quorum would be lost only if nodes whose state is unknown are down"""
 
@@ -76,7 +76,7 @@ class Stopping(Struct, frozen=True):
 
     @property
     def is_safe(self) -> bool:
-        """Tell whether nothing speaks against it; with ``unknown`` evidence that proves nothing."""
+        """Tell whether no known risk exists. This is a proof only if ``unknown`` is empty."""
         return self.keeps_quorum and not (
             self.unavailable
             or self.consumers
@@ -91,9 +91,10 @@ class Stopping(Struct, frozen=True):
 
 
 def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False) -> Stopping:
-    """Predict what stopping nodes, by name, would do now.
+    """Predict the effects of stopping the named nodes now.
 
-    A preview believes a leader that calls a replica current, where only a second sample could refute it.
+    With ``is_preview``, a replica counts as current if its leader reports that and only a second sample could refute
+    it.
     """
     nodes = tuple(dict.fromkeys(names))
     quorum = quorum_of(cluster)
@@ -104,7 +105,7 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     risks = (*prediction.forecast(Operation.RESTART, nodes).risks, *holdings.lost_with(Operation.RESTART, nodes))
     possible = (each for each in (*risks, *streams.possible_losses) if isinstance(each, PossibleLoss))
     gone = {prediction.peer(node.name) for node in cluster.nodes if node.name in nodes and not node.is_down}
-    # without the system account, the other reasons say what to do
+    # without the system account, these reasons already contain the advice
     unknown = tuple(_unknown(cluster, nodes))
     explained = {name for name, _ in unknown}
     unknown += tuple((each.node, each.missing.why) for each in possible if each.node not in explained)
@@ -150,7 +151,7 @@ class _Streams:
             if (group := holdings.sync.group(stream, self._stopping)) is not None:
                 self._add_group(stream, group, is_preview=is_preview)
             elif stream.assigned:
-                # at best, if all of its replicas are in sync
+                # the best case, in which all of its replicas are in sync
                 self._add(stream, len(stream.assigned.difference(nodes)), stream.config.num_replicas)
 
     def _add_group(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
@@ -158,7 +159,7 @@ class _Streams:
         left, at_best = len(up & group.in_sync), len(up & (group.in_sync | group.doubtful))
         self.may_catch_up |= left < needed <= len(up)
         self.doubtful += not is_preview and left < needed <= at_best
-        # in memory, a replica fetches all messages again after every start, and is called current meanwhile
+        # a replica in memory refetches all messages after every start, and is reported as current meanwhile
         is_held = not stream.config.is_file and not group.members.isdisjoint(self._stopping)
         if is_held and len(up & group.in_sync - group.unseen) < needed <= left:
             what = f"without the system account, whether the replicas of memory stream {stream.name} are in sync"
@@ -185,7 +186,7 @@ def _is_listed(cluster: Cluster) -> bool:
 
 
 def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
-    """Yield the consumers with a replica that is not heard on another server than those that would stop."""
+    """Yield the consumers that have an unreachable replica on a server other than those that would stop."""
     stopping_servers = {node.peer_name for node in cluster.nodes if node.is_up} - staying
     for node in cluster.nodes:
         for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
@@ -194,7 +195,7 @@ def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
 
 
 def _unknown(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-    """Yield the nodes whose streams are not known, and the streams that no server reports as their leader."""
+    """Yield each reason why the streams or their leaders are unknown, with the node concerned if there is one."""
     if any(each.means is Means.META_LOG for each in cluster.access) and _is_listed(cluster):
         # all streams are known, but the replicas only of those whose owner has listed them
         unseen = sum(

@@ -1,4 +1,4 @@
-"""Commands for nodes in containers: those of ``docker`` and ``kubectl`` that do what a remedy asks of a host.
+"""The ``docker`` and ``kubectl`` commands for the steps of a remedy on nodes in containers.
 
 Kubernetes has no command that stops one pod. With an invalid image name, the kubelet stops the container and cannot
 start it again. The pod keeps its name, address and volumes, and its workload is not changed. A second pod with the same
@@ -53,7 +53,7 @@ def run_files_pod(pod: Pod) -> tuple[Command, Command]:
 
 def _stop_by_hand(pod: Pod) -> tuple[Command, ...]:
     (stop, stopped), (run, running) = stop_container(pod), run_files_pod(pod)
-    # pasted commands go on after an error: files must not be reachable while the server still runs
+    # pasted commands continue after an error, but the files must not be accessible while the server still runs
     return stop, replace(stopped, then=run.arguments), running
 
 
@@ -90,7 +90,7 @@ def _until(pod: Pod, state: str) -> tuple[str, ...]:
 class Containers:
     """The containers of a cluster in the course of one remedy: which are stopped, and which ports are forwarded.
 
-    ``obstacle`` says why a step so far would lose files. All paths are full paths.
+    ``obstacle`` is the reason why one of the steps so far would lose files. All paths are full paths.
     """
 
     def __init__(self, pods: Mapping[str, tuple[Node, Pod]]) -> None:
@@ -135,13 +135,16 @@ class Containers:
         return tuple(replace(each, node=name) for each in self.control(name, "stop") or ())
 
     def finish(self) -> Iterator[Command]:
-        """Yield the commands that start the pods which ``reach`` has stopped, unless a step did."""
+        """Yield the commands that start the pods which were stopped for access to their files, unless a step did."""
         for name in self._stopped_for_access:
             commands = self.control(name, "start") if name in self._stopped else None
             yield from (replace(each, node=name, is_here=True) for each in commands or ())
 
     def before_change(self, name: str | None, paths: Sequence[str]) -> tuple[Command, ...]:
-        """Do as ``reach``, and record a loss: ``mv`` copies files out of a volume, and then deletes them there."""
+        """Return the commands that give access to some paths, and record an obstacle if files would be lost.
+
+        ``mv`` copies files out of a volume, and then deletes them there.
+        """
         commands, pod = self.reach(name, paths), self._pods.get(name)
         outside = [each for each in paths if pod is not None and not _is_on_volume(pod, each)]
         if pod is not None and outside and (len(outside) < len(paths) or name in self._stopped):
@@ -150,7 +153,7 @@ class Containers:
         return commands
 
     def require_changeable(self, name: str | None, paths: Iterable[str]) -> None:
-        """Record that a change of some files would be impossible, or would not last."""
+        """Record an obstacle if a change of some files would be impossible, or would not last."""
         for path in paths:
             self.obstacle = self.obstacle or why_unchangeable(self._pods[name], path)
 
@@ -161,7 +164,7 @@ class Containers:
             yield self.inside(name, ("vi", path), "-it") if is_mounted else edit_command(self._pods[name], path)
 
     def inside(self, name: str | None, words: tuple[str, ...], *options: str) -> tuple[str, ...]:
-        """Return the command that runs a program with the files of a container; nothing for another node."""
+        """Return the command that runs a program with the files of a container; empty for a node without one."""
         pod, is_stopped = self._pods.get(name), name in self._stopped
         if pod is None:
             return ()
@@ -180,7 +183,7 @@ class Containers:
             pod = self._pods[name]
             if not pod.namespace or node.client_url != server:
                 continue
-            # a forward that is left from an earlier remedy then leads to the same pod
+            # a fixed port for each pod, so that a forward left from an earlier remedy leads to the same pod
             port = 20_000 + zlib.crc32(f"{pod.namespace}/{pod.name}/{server}".encode(errors="replace")) % 10_000
             words = _kubectl(pod, "port-forward", f"pod/{pod.name}", f"{port}:{server.rpartition(':')[2]}")
             commands = () if name in self._forwarded else (Command(words, in_background=True),)

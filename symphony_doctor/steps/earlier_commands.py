@@ -1,6 +1,6 @@
 """Typed steps for the ``Command`` values and strings of checks up to version 6 of the API.
 
-This is the only code that derives a meaning from the words of a command. Built-in checks do not need it.
+This is the only code that derives a meaning from the arguments of a command. Built-in checks do not need it.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _CHANGES_FILES: Final = frozenset({"mv", "cp", "mkdir", "tar", "chown", "awk", "
 _SYSTEM_SUBJECTS: Final = ("$SYS.", "$JS.API.META.", "$JS.API.SERVER.", "$JS.API.ACCOUNT.PURGE.")
 _NO_SERVER: Final = frozenset({"context", "--help", "--version"})
 _MANAGERS: Final = frozenset({"systemd", "or Docker Compose"})
-"""Headings of commands that stood for each other: the doctor now prints the one that fits."""
+"""Headings of alternative commands, one for each service manager. Only the one that fits is printed."""
 
 
 def with_procedure(remedy: Remedy) -> Remedy:
@@ -51,7 +51,7 @@ def with_procedure(remedy: Remedy) -> Remedy:
 
 
 def typed(commands: Iterable[AnyStep | Command | str]) -> tuple[AnyStep, ...]:
-    """Return the steps of a remedy."""
+    """Convert the commands of a remedy to typed steps. Steps that are already typed stay."""
     found: list[AnyStep] = []
     for each in commands:
         if isinstance(each, str):

@@ -15,10 +15,10 @@ from symphony_doctor.model.evidence import Seen
 _LONGEST_VALUE: Final = 60
 
 _NUMBER: Final = lazy_pattern(r"\d+[a-zA-Z]*")
-"""What nats-server reads as a number if it is not in quotation marks: 2m is 2,000,000."""
+"""A value that nats-server reads as a number unless it is quoted: 2m is 2,000,000."""
 
 _LINE: Final = lazy_pattern(r":(\d+)(?::\d+)?$")
-"""The line in a position, which a column can follow."""
+"""The line number at the end of ``FILE:LINE`` or ``FILE:LINE:COLUMN``."""
 
 
 def located(change: SettingChange, node: Node, cluster: Cluster) -> SettingChange:

@@ -32,7 +32,7 @@ _PROGRAMS: Final = {"systemctl": Program.SYSTEMD, "docker": Program.DOCKER, "kub
 
 
 class Manager(Struct, frozen=True):
-    """A service manager whose commands are ``BEFORE ACTION AFTER``. Another one has only the ``template``."""
+    """A service manager whose commands are ``BEFORE ACTION AFTER``. ``Program.OTHER`` has only a ``template``."""
 
     program: Program = Program.SYSTEMD
     before: tuple[str, ...] = ("systemctl",)
@@ -49,7 +49,7 @@ class Manager(Struct, frozen=True):
     def control(self, action: str) -> Command:
         """Return the command that starts, stops or restarts the node. See ``containers`` for a pod that is known."""
         if self.program is Program.OTHER:
-            # it need not know more than start and stop
+            # a custom service command may support only start and stop
             actions = ("stop", "start") if action == "restart" else (action,)
             first, *second = (command_of(self.template.replace(_ACTION, each)) for each in actions)
             return Command(first.arguments, then=second[0].arguments if second else (), withheld=first.withheld)
@@ -67,7 +67,7 @@ class Manager(Struct, frozen=True):
 
 
 def manager_of(node: Node | None, services: Mapping[str, str]) -> Manager:
-    """Return the manager of a node; where it is unknown, systemd. A bundle has no services, but names containers."""
+    """Return the manager of a node; systemd if unknown. A bundle has no services, but names containers."""
     service, pod = services.get(node.directory or "", "") if node is not None else "", pod_of(node)
     if pod is not None and not service:
         if pod.namespace:

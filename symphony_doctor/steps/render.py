@@ -52,11 +52,11 @@ _HOST: Final = r"\w[\w.-]*"
 """A name that ssh and scp cannot misread. OpenSSH before 9.6 hands it to a shell if there is a ProxyCommand."""
 
 _REMOTE_PATH: Final = r"[A-Za-z0-9/._-]+"
-"""A path that the shell of another host leaves as it is."""
+"""A path that the shell of another host does not interpret."""
 
 
 def tar_members(members: Iterable[str]) -> tuple[str, ...]:
-    """Return the arguments with which tar packs directories, and the owners of their parents; without any, all."""
+    """Return the tar arguments that pack ``members`` and the entries of their parents; without members, everything."""
     every = tuple(members)
     parents = dict.fromkeys("/".join(each.split("/")[:at]) for each in every for at in range(2, each.count("/") + 1))
     return ("--no-recursion", *parents, "--recursion", *every) if every else (".",)
@@ -107,7 +107,7 @@ class Renderer:
         for file, evidence in zip(CONFIGURATION, (node.symphony_config, node.nats_config), strict=True):
             if path == file and isinstance(evidence, Seen) and evidence.where.endswith(f"/{file}"):
                 path = evidence.where
-        # evidence has the paths by which the doctor read it, and checks count from the node's directory
+        # paths in evidence already include the node's directory; those from checks are relative to it
         is_as_read = path.startswith(f"{node.host_directory.rstrip('/')}/")
         return posixpath.normpath(
             posixpath.join(self.surroundings.here, "" if is_as_read else node.host_directory, path)
@@ -219,7 +219,7 @@ class _Pass:
             yield Command((), comment=step.doubt)
 
     def _change(self, node: str | None, words: tuple[str, ...], *paths: str) -> tuple[Command, ...]:
-        """Return the commands that run a program as root, which changes some paths of a node."""
+        """Return the commands that run ``words`` as root to change ``paths`` on a node."""
         before = self._containers.before_change(node, paths)
         return *before, Command(self._containers.inside(node, words) or ("sudo", *words))
 

@@ -77,6 +77,6 @@ def _with_all(remedy: Remedy, restarts: _Restarts) -> Remedy:
         title = f"{remedy.without_restart}. Then restart Symphony on {where}{order}"
     elif _restarts(remedy).keys() == restarts.keys():
         title = remedy.title
-    else:  # its own reason is not that of the other nodes
+    else:  # its title does not apply to the other nodes
         title = f"Restart Symphony on {where}{order}. This also completes the changes above"
     return replace(remedy, title=title, procedure=(*_edits(remedy), *in_turn))

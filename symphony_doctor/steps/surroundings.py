@@ -15,7 +15,8 @@ class Access(Struct, frozen=True):
     """How the doctor reached NATS, as options of the nats command line.
 
     ``credentials`` are those of the system account, ``accounts`` those of other accounts by public key. With
-    ``has_logins``, a person must find those of any other account: the title of the remedy names it.
+    ``has_logins``, the servers require a login, so a person must supply credentials for any other account. The title of
+    the remedy names that account.
     """
 
     server: str = ""
@@ -43,12 +44,12 @@ def completed(access: Access, cluster: Cluster) -> Access | None:
     """Return the access with a server that answers, and without refused credentials; ``None`` if no node is known."""
     servers = [node for node in cluster.nodes if node.client_url and isinstance(node.greeting, Seen)]
     if not access.server and servers:
-        # no certificate names loopback
+        # prefer another address than loopback, which certificates do not name
         named = [node for node in servers if access.tls and not (node.client_url or "").startswith("127.0.0.1:")]
         access = replace(access, server=(named or servers)[0].client_url or "")
     if not access.server and not any(node.client_url for node in cluster.nodes):
         return None
-    # without an answer nobody has refused them
+    # credentials count as refused only if a server responded
     if servers and not any(isinstance(node.server, Seen) for node in cluster.nodes):
         access = replace(access, credentials=())
     is_open = bool(servers) and not any(node.greeting.get().auth_required for node in servers)

@@ -1,7 +1,7 @@
 """Applies the typed steps of a remedy, in their order.
 
-Nothing is deleted. What is replaced is renamed first, and an undo gives it its name back. A step that only a person
-can take, such as one that needs the credentials of a tenant, leaves the whole remedy to people.
+Nothing is deleted. A replaced file is renamed first, and an undo renames it back. If one step needs a person, such as
+one with the credentials of a tenant, the whole remedy is refused.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _EDITS: Final = frozenset({"set", "add", "remove"})
 
 
 class Replaced(Struct, frozen=True):
-    """A path of a node that a procedure replaces, and its former content's name; ``is_new`` where there was none."""
+    """A ``path`` that a procedure replaces, and its backup ``kept``. With ``is_new``, the path did not exist."""
 
     node: str
     path: str
@@ -158,7 +158,7 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
         for each in every:
             await _execute(each, {}, action_io)
         return "the servers repaired it by themselves"
-    # whatever cannot be composed is found out before anything is changed
+    # compose all files first, so that an error comes before any change
     contents = await _contents(every, action_io)
     replaced = await _replaced(every, contents, action_io)
     nodes, running = (tuple(filter(None, step[name].split(","))) for name in ("nodes", "running"))
@@ -200,7 +200,7 @@ async def _contents(every: Sequence[_Executable], action_io: ActionIO) -> list[M
 async def _replaced(
     every: Iterable[_Executable], contents: Iterable[Mapping[str, bytes]], action_io: ActionIO
 ) -> tuple[Replaced, ...]:
-    """Return what a procedure replaces, each path of a host once: as it is before the first step."""
+    """Return the paths that a procedure replaces, once for each host, in their state before the first step."""
     found: dict[tuple[str, str], Replaced] = {}
     mark = action_io.mark
     for each, files in zip(every, contents, strict=True):
