@@ -1,11 +1,10 @@
-"""The texts that users read are plain English: fewer than one odd phrase in 1,000 words."""
+"""The texts that users read, and the docstrings of the API and the repairs, are plain English."""
 
 from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Callable, Iterator
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import click
@@ -88,14 +87,41 @@ def written_texts(tree: ast.Module) -> Iterator[str]:
             yield CODE.sub("", text)
 
 
+def odd_phrases(texts: Iterable[str]) -> tuple[list[str], int]:
+    """Return each odd phrase with the text around it, and the number of all words."""
+    every = [re.sub(r"\s+", " ", text) for text in texts]
+    odd = [text[max(0, match.start() - 40) : match.end() + 40] for text in every for match in ODD.finditer(text)]
+    return odd, sum(len(text.split()) for text in every)
+
+
 @pytest.mark.parametrize("texts", [help_texts, explanations, finding_texts, messages])
 def test_fewer_than_one_odd_phrase_in_a_thousand_words(texts: Callable[[], Iterator[str]]) -> None:
-    every = [re.sub(r"\s+", " ", text) for text in texts()]
-    words = sum(len(text.split()) for text in every)
-    odd = list(
-        chain.from_iterable(
-            (text[max(0, match.start() - 40) : match.end() + 40] for match in ODD.finditer(text)) for text in every
-        )
-    )
+    odd, words = odd_phrases(texts())
     assert words > 1000
     assert len(odd) * 1000 < words, odd
+
+
+ODD_IN_DOCSTRINGS = {"api.py": 0, "join": 0, "model": 0, "remedies": 0, "safety": 0, "steps": 0}
+"""The odd phrases that are left in each part of symphony_doctor/. Lower a number or add a part; never raise one."""
+
+
+def docstrings(part: str) -> Iterator[str]:
+    """Yield the docstrings of a module or a package, those of attributes too, without the code in them."""
+    top = ROOT / "symphony_doctor" / part
+    for path in sorted(top.rglob("*.py")) if top.is_dir() else [top]:
+        for each in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if (
+                isinstance(each, ast.Expr)
+                and isinstance(each.value, ast.Constant)
+                and isinstance(each.value.value, str)
+            ):
+                # "Tell whether" is the usual beginning for a predicate
+                yield re.sub(r"``.*?``|^Tell (?=whether)", "CODE ", each.value.value, flags=re.DOTALL)
+
+
+@pytest.mark.parametrize("part", ODD_IN_DOCSTRINGS)
+def test_the_odd_phrases_in_docstrings_only_become_fewer(part: str) -> None:
+    odd, words = odd_phrases(docstrings(part))
+    assert words > 100
+    assert len(odd) <= ODD_IN_DOCSTRINGS[part], "\n".join(odd)
+    assert len(odd) == ODD_IN_DOCSTRINGS[part], f"lower the limit of {part} to {len(odd)}"
