@@ -11,8 +11,8 @@ import pytest
 
 from symphony_doctor.api import Check
 from symphony_doctor.engine.load import load_actions
+from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.reports.check_list import explain_check
-from symphony_doctor.workflows.repair import BUILTIN
 
 from .tools import ROOT, tool
 
@@ -103,4 +103,4 @@ def test_the_links_of_the_documents_lead_somewhere() -> None:
 def test_the_table_of_repairs_has_every_action() -> None:
     page = (ROOT / "docs" / "repairs.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\| ([a-z]+\.[a-z-]+) \|", page, re.MULTILINE)
-    assert sorted(listed) == sorted(load_actions([BUILTIN]).actions)
+    assert sorted(listed) == sorted(load_actions([BUILT_IN_ACTIONS]).actions)

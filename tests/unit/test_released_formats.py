@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from symphony_doctor.cli.baseline import read_report
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.mute import mute
+from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.formats.inventory import read_inventory
 from symphony_doctor.join import record as join_record
 from symphony_doctor.lab.state import load_state
@@ -28,7 +29,6 @@ from symphony_doctor.reports.baseline import narrowed
 from symphony_doctor.reports.comparison import compare
 from symphony_doctor.reports.json_v1 import SCHEMA, convert, to_json
 from symphony_doctor.testing import installed_checks
-from symphony_doctor.workflows.repair import BUILTIN
 from tests.surface import RELEASED, report_of
 
 CLUSTERS = RELEASED / "clusters"
@@ -65,7 +65,7 @@ def test_a_journal_is_read_continued_and_can_be_undone(tmp_path: Path) -> None:
     stored.append(replace(stored.entries()[-1], phase=journal.UNDONE))
     steps = {each.last.action: each.can_be_undone for each in history(stored.entries())}
     assert steps == {"account.push": True, "config.set": True, "stream.set-replicas": False}
-    actions = load_actions([BUILTIN]).actions
+    actions = load_actions([BUILT_IN_ACTIONS]).actions
     assert all(actions[name].undo is not None for name in steps)
 
 
