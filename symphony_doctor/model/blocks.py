@@ -126,7 +126,7 @@ def _chained(commands: tuple[Command, ...]) -> tuple[str, ...]:
 
 
 def _text(part: _Part, before: _Part | None, *, has_hosts: bool) -> str:
-    """Return when and where to do a part, with its headings and its task."""
+    """Return the sentence above a block, such as "If that worked, on node2: HEADING. TASK"."""
     lead = []
     if before is not None:
         lead.append("if that worked" if any(not each.only_reads for each in before.commands) else "then")

@@ -157,7 +157,7 @@ class WholeCopies(Assignments):
         return found
 
     def _states(self, stream: Stream) -> Iterator[tuple[str, StreamState]]:
-        """Yield the state of a stream by each server that is not its leader, with that server's name."""
+        """Yield the name of each follower of a stream, with the state that it reports."""
         for name, states in self._states_by_server.items():
             state = states.get(stream.account, {}).get(stream.name)
             if state is not None and stream.state is not None and name != stream.state.leader:
