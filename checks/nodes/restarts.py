@@ -28,7 +28,7 @@ from symphony_doctor.api import (
 
 from ..common.wording import minute_words
 from ..remedies.commands import read_log
-from ..remedies.starting import NAMED_PORT, fatal_line, list_loading
+from ..remedies.starting import fatal_line, list_loading
 
 
 @check(
@@ -146,8 +146,8 @@ def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
 
 
 def _started_twice(node: str, fatal: FatalLine, starts: int) -> Finding:
-    port = NAMED_PORT.search(fatal.text)
-    sockets = Inspect(("ss", "-ltnp", *(("sport", "=", f":{port[1]}") if port else ())), as_root=True, node=node)
+    port = fatal.port
+    sockets = Inspect(("ss", "-ltnp", *(("sport", "=", f":{port}") if port else ())), as_root=True, node=node)
     return Finding(
         title=f"A second process of {node} is started repeatedly, but its ports are in use",
         detail="Each start also opens the store of the running server, which can damage it.",

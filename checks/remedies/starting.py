@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 
 from symphony_doctor.api import (
@@ -31,8 +30,6 @@ from ..common.wording import listing, verb
 from .commands import CHECK_CONFIGURATION, START, open_file, read_log, restart, together
 from .replacing import copy_meta_state
 
-_NAMED_FILE = re.compile(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) (/.{1,4095}?): ")
-NAMED_PORT = re.compile(r":(\d{1,5})[:,\" ]")
 _CONFIGURATION = "nats.config"
 
 
@@ -120,9 +117,8 @@ def _probed_port(node: Node, fatal: FatalLine) -> bool:
     """Return whether a fatal line names the client port or the route port, which the doctor has tried."""
     config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
     listens = (config.client, config.cluster.listen if config.cluster else None) if config is not None else ()
-    port = NAMED_PORT.search(fatal.text)
     is_tried = isinstance(node.running, Seen) and isinstance(node.greeting, Missing) and not node.greeting.is_absence
-    return is_tried and port is not None and any(each is not None and str(each.port) == port[1] for each in listens)
+    return is_tried and fatal.port is not None and any(each is not None and each.port == fatal.port for each in listens)
 
 
 def start_after_repair(node: Node, fatal: FatalLine) -> Remedy:
@@ -146,11 +142,11 @@ def preparation(node: Node, fatal: FatalLine) -> _Step:
         case FatalReason.PERMISSION:
             return _allow(node, fatal)
         case FatalReason.ADDRESS_IN_USE:
-            port = NAMED_PORT.search(fatal.text)
-            used = f"port {port[1]}" if port else "the port"
+            port = fatal.port
+            used = f"port {port}" if port else "the port"
             return (
                 f"Stop the process that uses {used} on {name}, or set another port in {_CONFIGURATION}",
-                (Inspect(("ss", "-ltnp", *(("sport", "=", f":{port[1]}") if port else ())), as_root=True),),
+                (Inspect(("ss", "-ltnp", *(("sport", "=", f":{port}") if port else ())), as_root=True),),
             )
         case FatalReason.FOREIGN_ADDRESS:
             return (
@@ -212,18 +208,17 @@ def _store_preparation(node: Node, fatal: FatalLine) -> _Step:
 
 def _allow(node: Node, fatal: FatalLine) -> _Step:
     """Let the user that runs Symphony use a port, a file or the store."""
-    if "istening on" in fatal.text:
+    if fatal.is_about_listening:
         return (
             f"Set a port above 1023 in {_CONFIGURATION} on {node.name}, or permit the service to use the port",
             (open_file(_CONFIGURATION),),
         )
-    named, store = _NAMED_FILE.search(fatal.text), _store(node)
-    path = named[1] if named and not named[1].startswith(store.removesuffix("/jetstream")) else store
+    store = _store(node)
+    path = fatal.path if fatal.path and not fatal.path.startswith(store.removesuffix("/jetstream")) else store
     # the server makes the directory jetstream in store_dir, and both must belong to it
     above = (path.removesuffix("/jetstream"),) if path == store and path.endswith("/jetstream") else ()
     model = NodePath(_own_file(node))
-    # the server reports a file system that is read-only in the same words
-    is_unclear = "not writable" in fatal.text
+    is_unclear = fatal.may_be_read_only
     return (
         f"Make the user that runs Symphony the owner of {path} on {node.name}"
         + (". If findmnt shows `ro`, make the file system writable instead" if is_unclear else ""),
