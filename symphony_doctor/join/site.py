@@ -24,7 +24,9 @@ from symphony_doctor.join.memory import (
     with_refills,
 )
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
+from symphony_doctor.join.stops import cannot_return, loses_quorum
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.raft import peer_id
@@ -37,6 +39,7 @@ from symphony_doctor.remedies.jetstream_requests import (
     read_state,
 )
 from symphony_doctor.remedies.step_io import Endpoint, connect
+from symphony_doctor.safety.gate import Objection
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.info import greet
@@ -99,7 +102,7 @@ class Site:
     """The nodes, the record and the credentials of a join or its undo. ``nodes`` begin with the primary.
 
     ``confirmed`` are the names with which the user confirms losses found during the join. A resumed join has no plan in
-    which to confirm them.
+    which to confirm them. ``observe`` gathers fresh evidence of all nodes for the gate.
     """
 
     def __init__(
@@ -111,6 +114,7 @@ class Site:
         tell: Tell,
         *,
         confirmed: Collection[str] = (),
+        observe: Callable[[Site], Awaitable[Cluster]] | None = None,
     ) -> None:
         self.nodes = tuple(nodes)
         self.primary = self.nodes[0]
@@ -120,6 +124,7 @@ class Site:
         self._access = access
         self.tell = tell
         self._confirmed = confirmed
+        self._observe = observe
         self._runs: dict[str, bool] = {}
         self._endpoint = Endpoint(self.primary.client)
         self.server_name = self.primary.name
@@ -257,8 +262,20 @@ class Site:
                 raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing))}. Check their logs")
             await asyncio.sleep(_POLL)
 
+    async def objections(self, nodes: Sequence[PlannedNode], *, returns: bool) -> list[Objection]:
+        """Ask the gate about stopping nodes now. ``returns`` says that they are to start again."""
+        if self._observe is None or not nodes:
+            return []
+        cluster, names = await self._observe(self), [each.name for each in nodes]
+        # a cluster that this join creates has no clients yet that rely on its quorum
+        quorum = loses_quorum(cluster, names) if self.record.grows else []
+        return quorum + (cannot_return(cluster, names) if returns else [])
+
     async def may_restart(self, system: Client, node: PlannedNode) -> bool:
-        """Tell whether a node is known to have no only copy in memory."""
+        """Tell whether the gate permits the restart of a node, which is known to have no only copy in memory."""
+        if found := await self.objections((node,), returns=True):
+            self.tell(f"Not restarting {node.name}. {found[0].text}")
+            return False
         if await read_state(system, node.name) is None:
             return self.record.grows or self.record.phase is Phase.PREPARED
         own = await self.streams(system, (node.name,))

@@ -198,6 +198,8 @@ async def release(site: Site) -> None:
         for node in present:
             if streams := await read_streams(system, node.name):
                 raise JoinFailed(f"{node.name} has {len(streams)} streams of the cluster already. {REMOVAL}")
+        if found := await site.objections(new, returns=False):
+            raise JoinFailed(f"cannot stop the new nodes. {found[0].sentence}")
         await site.stop(new)
         for node in present:
             await site.remove(system, node.name)

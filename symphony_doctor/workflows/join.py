@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from pathlib import Path
 
@@ -29,6 +29,7 @@ from symphony_doctor.join.undo import (
     stop_unused_nodes,
     withdraw,
 )
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.remedies.lock import locked
@@ -38,7 +39,7 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.join_checks import check_plan
+from symphony_doctor.workflows.join_checks import check_plan, check_stops
 from symphony_doctor.workflows.rules import load_rules
 
 _HEALTHY_WITHIN = 60.0
@@ -89,7 +90,12 @@ async def join(request: JoinRequest, known: Secrets, tell: Tell, agrees: Agrees)
             raise UsageError(f"a join of these nodes is not complete ({record.phase}). Run it again to continue it")
         tell(f"Continuing the join at: {record.phase}")
         nodes = await _planned_again(request, record)
-        site = Site(nodes, record, file, request.access, tell, confirmed=request.confirmed)
+        if record.phase is Phase.RECORDED:
+            # files can have changed since the plan, and the nodes may still run
+            await check_stops(nodes, known, request.access, grows=record.grows)
+        site = Site(
+            nodes, record, file, request.access, tell, confirmed=request.confirmed, observe=_observer(request, known)
+        )
         return await _carry_out(request, site, known)
     if record is not None and _is_done(record, request):
         request = replace(request, replaced=())  # these nodes are replaced already
@@ -111,13 +117,13 @@ async def _begin(
     )
     for line in plan_lines(plan, request.mark):
         tell(line)
-    await check_plan(plan, known)
+    await check_plan(plan, known, None if request.mode is Mode.CONFIG_ONLY or plan.is_complete else request.access)
     record = JoinRecord(request.mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams, version=VERSION)
     record.replaced, record.inherits = request.replaced, plan.inherits
     record.refilled = tuple(each.key for each in plan.streams if each.refills)
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
     record.keys = last.keys if last is not None else {}
-    site = Site(plan.nodes, record, file, request.access, tell)
+    site = Site(plan.nodes, record, file, request.access, tell, observe=_observer(request, known))
     if request.mode is Mode.DRY_RUN:
         _tell_files(plan, tell)
         return int(request.access is not None and not plan.is_complete and await _is_blocked(site))
@@ -194,6 +200,10 @@ def _look(request: JoinRequest, site: Site) -> Request:
         environment=request.shells[0].environment,
         read_logs=False,
     )
+
+
+def _observer(request: JoinRequest, known: Secrets) -> Callable[[Site], Awaitable[Cluster]]:
+    return lambda site: observe(_look(request, site), known)
 
 
 def _room(request: JoinRequest, site: Site, known: Secrets) -> ReadRoom:
@@ -332,7 +342,9 @@ async def _undo(
         raise UsageError("nothing to undo: no join of this primary is recorded")
     _must_be_reversible(request, record)
     first, is_running = request.shells[0], record.phase is not Phase.CONFIGURED_ONLY
-    site = Site(await _planned_again(request, record), record, file, request.access, tell)
+    site = Site(
+        await _planned_again(request, record), record, file, request.access, tell, observe=_observer(request, known)
+    )
     is_instance = is_running and not record.grows and not record.inherits
     question = f"Restore the old configuration of {len(request.shells)} nodes?"
     if record.phase not in REVERSIBLE:

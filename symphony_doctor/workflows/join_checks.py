@@ -1,8 +1,8 @@
-"""Runs the checks of files on the configuration that a join would write."""
+"""Asks the checks of files and the gate about a planned join."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -12,16 +12,19 @@ from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.plan import JoinPlan
+from symphony_doctor.join.site import JoinAccess
+from symphony_doctor.join.stops import cannot_return, stranded
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.words import join_names
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import FileSystem, Kind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.gather import cluster_of, gather
+from symphony_doctor.workflows.gather import cluster_of, gather, observe
 from symphony_doctor.workflows.rules import choose, load_rules
 
 _FAMILIES: Final = ("CF", "ID", "RT")
@@ -58,21 +61,14 @@ class _PlannedHosts(NodeHosts):
         return _PlannedFiles(super().files(node), self._planned.get(node.place, {}))
 
 
-async def check_plan(plan: JoinPlan, known: Secrets) -> None:
-    """Judge the planned configuration by the rules on files. Raises ``InputError`` with what they would report."""
-    places = tuple(replace(each.shell.place, name=each.name) for each in plan.nodes)
-    environment = plan.nodes[0].shell.environment
-    request = Request(directories=places, network=False, environment=environment, read_logs=False)
+async def check_plan(plan: JoinPlan, known: Secrets, access: JoinAccess | None) -> None:
+    """Raise ``InputError`` if the planned files have new errors, or for the reasons of ``check_stops``.
+
+    ``access`` is ``None`` for a join that stops no node.
+    """
     rules = choose(load_rules(()), _FAMILIES, ())
-
-    async def judge(hosts: NodeHosts) -> Report:
-        try:
-            return diagnose(rules, cluster_of(await gather(request, known, hosts)))
-        finally:
-            await hosts.close()
-
-    before = await judge(NodeHosts(environment))
-    after = await judge(_PlannedHosts(plan.nodes, environment))
+    planned = await _read(plan.nodes, known, is_planned=True)
+    before, after = diagnose(rules, await _read(plan.nodes, known, is_planned=False)), diagnose(rules, planned)
     present = {(each.code, each.finding.title) for each in before.findings}
     found = [
         f"{each.code} {each.finding.title}"
@@ -81,3 +77,44 @@ async def check_plan(plan: JoinPlan, known: Secrets) -> None:
     ]
     if found:
         raise InputError(f"the planned configuration has errors: {'; '.join(found)}. Nothing was changed")
+    if access is not None:
+        await check_stops(plan.nodes, known, access, grows=plan.grows, planned=planned)
+
+
+async def check_stops(
+    nodes: Sequence[PlannedNode], known: Secrets, access: JoinAccess, *, grows: bool, planned: Cluster | None = None
+) -> None:
+    """Raise ``InputError`` if a node could not come back, or if another cluster needs it for its quorum."""
+    planned = planned or await _read(nodes, known, is_planned=True)
+    # the members of a cluster that grows keep running
+    if found := cannot_return(planned, [each.name for each in nodes if not (grows and each.is_member)]):
+        reasons = "; ".join(each.text for each in found)
+        raise InputError(f"{reasons}. Nothing was changed. `symphony-doctor run` shows the repair")
+    joining = [each.before.config for each in nodes if each.before.config is not None]
+    for node in nodes:
+        config = node.before.config
+        if not node.is_member and config is not None and config.cluster is not None and config.cluster.routes:
+            request = Request(
+                directories=(node.shell.place,),
+                environment=node.shell.environment,
+                tls=access.tls,
+                read_logs=False,
+                uses_seeds=False,
+            )
+            if others := stranded(await observe(request, known), config, joining):
+                raise InputError(
+                    f"{node.name} is in another cluster with {join_names(others)}, which would lose its quorum. "
+                    "Nothing was changed. Remove the node from that cluster first, or stop that cluster"
+                )
+
+
+async def _read(nodes: Sequence[PlannedNode], known: Secrets, *, is_planned: bool) -> Cluster:
+    """Return the cluster that the files of the nodes describe, now or as planned."""
+    places = tuple(replace(each.shell.place, name=each.name) for each in nodes)
+    environment = nodes[0].shell.environment
+    request = Request(directories=places, network=False, environment=environment, read_logs=False)
+    hosts = _PlannedHosts(nodes, environment) if is_planned else NodeHosts(environment)
+    try:
+        return cluster_of(await gather(request, known, hosts))
+    finally:
+        await hosts.close()

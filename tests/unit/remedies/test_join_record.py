@@ -67,7 +67,7 @@ class Joining:
             async def state(self, system: Client) -> ServerState:  # noqa: ARG002
                 return _OLD
 
-        async def nothing(*_: object) -> None:
+        async def nothing(*_: object, **__: object) -> None:
             return None
 
         async def plan(*_: object) -> JoinPlan:
@@ -86,6 +86,7 @@ class Joining:
         monkeypatch.setattr(workflow, "Site", Offline)
         monkeypatch.setattr(workflow, "plan_join", plan)
         monkeypatch.setattr(workflow, "check_plan", nothing)
+        monkeypatch.setattr(workflow, "check_stops", nothing)
         monkeypatch.setattr(workflow, "_is_blocked", nothing)
         monkeypatch.setattr(workflow, "_carry_out", steps)
         monkeypatch.setattr(Site, "enter_accounts", nothing)

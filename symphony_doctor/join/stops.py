@@ -1,0 +1,37 @@
+"""The objections of the gate that apply to a join.
+
+A join interrupts the service on purpose, and carries data in memory over or has its loss confirmed by name. So it asks
+the gate two things only: whether nodes can come back, and whether a cluster that is to stay keeps its quorum.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.safety.gate import Gate, Ground, Objection, objections
+from symphony_doctor.safety.next_start import configured_system_account
+
+
+def cannot_return(cluster: Cluster, names: Iterable[str]) -> list[Objection]:
+    """Return why nodes could not start, or could not open their routes, with the files that were read."""
+    found = objections(Gate(cluster).stopping(names))
+    return [each for each in found if each.ground in {Ground.CONFIGURATION, Ground.CERTIFICATE}]
+
+
+def loses_quorum(cluster: Cluster, names: Iterable[str]) -> list[Objection]:
+    """Return an objection if the cluster has a quorum, and would have none without these nodes."""
+    gate = Gate(cluster)
+    return [each for each in gate.objections(names) if each.ground is Ground.QUORUM] if gate.has_quorum else []
+
+
+def stranded(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -> list[str]:
+    """Return the running servers that lose their quorum when the ``joining`` nodes leave the cluster of ``own``."""
+    accounts = [(each.server_name.value, configured_system_account(each)) for each in joining if each.server_name]
+    # a namesake with another identity is not in this cluster
+    members = {name for name, account in accounts if account == configured_system_account(own)}
+    named = [(node, node.server_name.value) for node in cluster.nodes if isinstance(node.server_name, Seen)]
+    staying = [name for node, name in named if node.is_up and name not in dict(accounts)]
+    return staying if staying and loses_quorum(cluster, [node.name for node, name in named if name in members]) else []
