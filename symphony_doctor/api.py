@@ -94,6 +94,7 @@ from symphony_doctor.model.load_balancer import (
     Wrapper,
 )
 from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind
+from symphony_doctor.model.names import is_account_key, is_address
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
 from symphony_doctor.model.quorum import Quorum, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
@@ -139,7 +140,7 @@ from symphony_doctor.model.steps import (
     Wait,
     on_each,
 )
-from symphony_doctor.model.words import join_names
+from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.next_start import (
     SeparatingSetting,
     cannot_start,
@@ -396,10 +397,13 @@ __all__ = [
     "check",
     "configured_system_account",
     "differences",
+    "first_few",
     "first_problem",
     "former_system_account",
     "groups",
     "held_streams",
+    "is_account_key",
+    "is_address",
     "join_names",
     "keeps_name",
     "known",
@@ -409,6 +413,7 @@ __all__ = [
     "on_each",
     "path_argument",
     "peer_id",
+    "plural",
     "pod_of",
     "preflight_scaling",
     "quorum_of",

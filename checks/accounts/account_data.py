@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 from msgspec import Struct
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -33,16 +31,16 @@ from symphony_doctor.api import (
     Token,
     check,
     held_streams,
+    is_account_key,
     known,
     on_each,
+    plural,
     reported_accounts,
 )
 
 from ..common.trust import account_flaw, validity
-from ..common.wording import AT_RISK, DIVIDED, account_words, listing, plural, short_key, token_words, verb
+from ..common.wording import AT_RISK, DIVIDED, account_words, listing, short_key, token_words, verb
 from ..remedies.commands import WAIT_UP, push_commands, restart, restart_commands
-
-_ACCOUNT = re.compile(r"A[A-Z2-7]{55}")
 
 
 @check(
@@ -93,7 +91,7 @@ def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
     orphans: dict[str, dict[str, Seen[Store]]] = {}
     for node, seen in stores.items():
         for name in seen.value.accounts:
-            if _ACCOUNT.fullmatch(name) and name not in at_home:
+            if is_account_key(name) and name not in at_home:
                 orphans.setdefault(name, {})[node] = seen
     if not orphans:
         return

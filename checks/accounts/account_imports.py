@@ -16,10 +16,11 @@ from symphony_doctor.api import (
     Subject,
     check,
     known,
+    plural,
 )
 
 from ..common.trust import account_holders
-from ..common.wording import DIVIDED, account_words, listing, plural, verb
+from ..common.wording import DIVIDED, account_words, listing, verb
 from ..remedies.commands import push_commands
 
 

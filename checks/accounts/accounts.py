@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import cache
@@ -35,6 +34,7 @@ from symphony_doctor.api import (
     Token,
     check,
     held_streams,
+    is_account_key,
     known,
 )
 
@@ -43,8 +43,6 @@ from ..common.trust import account_flaw, account_issuers, is_trusted, partly_lis
 from ..common.wording import DIVIDED, account_words, listing, verb
 from ..remedies.commands import edit, option, push_account, push_commands
 from ..remedies.paths import parent
-
-_ACCOUNT_KEY = re.compile(r"A[A-Z2-7]{55}")
 
 
 @check(
@@ -115,7 +113,7 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
         if account in refused:
             continue
         # a server deletes the file of an expired account (ID006), and takes no notice of other names
-        if account in expired or not _ACCOUNT_KEY.fullmatch(account):
+        if account in expired or not is_account_key(account):
             continue
         lacking = tuple(sorted(node for node, accounts in held.items() if account not in accounts))
         if not lacking:
@@ -332,7 +330,7 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             for node, (file, operator) in held.items()
             if (flaw := account_flaw(file.token, account, operator)) is not None
         }
-        if not _ACCOUNT_KEY.fullmatch(account):
+        if not is_account_key(account):
             yield _stray(account, tuple(_path(cluster, node, account) for node in sorted(held)), tuple(sorted(held)))
             continue
         nodes = tuple(sorted(flaws))

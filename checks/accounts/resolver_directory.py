@@ -19,9 +19,9 @@ from symphony_doctor.api import (
     Subject,
     check,
     known,
+    plural,
 )
 
-from ..common.wording import plural
 from ..remedies.commands import edit
 
 

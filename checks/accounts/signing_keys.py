@@ -18,10 +18,11 @@ from symphony_doctor.api import (
     Token,
     check,
     known,
+    plural,
 )
 
 from ..common.trust import account_issuers, accounts_with_streams, partly_listed_keys, retired_keys
-from ..common.wording import DIVIDED, account_words, listing, plural, short_key, verb
+from ..common.wording import DIVIDED, account_words, listing, short_key, verb
 from ..remedies.commands import READ_ALL, WAIT_UP, edit, push_commands, restart, restart_commands
 
 _MOST = 10

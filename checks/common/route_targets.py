@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     Reason,
     Route,
     Seen,
+    is_address,
 )
 
 
@@ -116,8 +117,3 @@ def host_of(address: str) -> str:
 def is_loopback(host: str) -> bool:
     """Tell whether an address is one that every machine has for itself."""
     return host.strip("[]") in LOOPBACK_HOSTS or (host.startswith("127.") and is_address(host))
-
-
-def is_address(host: str) -> bool:
-    """Tell an IP address from a host name."""
-    return ":" in host or host.replace(".", "").isdigit()

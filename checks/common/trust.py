@@ -17,10 +17,11 @@ from symphony_doctor.api import (
     Severity,
     Token,
     on_each,
+    plural,
 )
 
 from ..remedies.commands import RESTART
-from .wording import listing, plural
+from .wording import listing
 
 
 def renew(certificate: Certificate, nodes: tuple[str, ...]) -> Remedy:

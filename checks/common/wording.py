@@ -19,7 +19,9 @@ from symphony_doctor.api import (
     Severity,
     State,
     Token,
+    first_few,
     join_names,
+    plural,
 )
 
 NOT_COMPARABLE = "(a secret)"
@@ -118,14 +120,7 @@ UNCHANGEABLE = (*AT_RISK, *DIVIDED, *(Because(code, Same.CLUSTER) for code in ("
 def listing(names: Iterable[str], most: int = 6) -> str:
     """Join names as a sentence does: ``a, b and c``; of many, the first few and how many more."""
     every = list(names)
-    if len(every) > most:
-        return f"{', '.join(every[:most])} and {len(every) - most} more"
-    return join_names(every)
-
-
-def plural(count: int, word: str) -> str:
-    """Return ``1 node``, ``2 nodes``."""
-    return f"{count} {word}" if count == 1 else f"{count} {word}s"
+    return first_few(every, most) if len(every) > most else join_names(every)
 
 
 def minute_words(seconds: float) -> str:

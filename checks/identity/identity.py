@@ -24,9 +24,10 @@ from symphony_doctor.api import (
     check,
     groups,
     known,
+    plural,
 )
 
-from ..common.wording import differing, listing, plural, short_key, side_by_side, token_words, usual, verb
+from ..common.wording import differing, listing, short_key, side_by_side, token_words, usual, verb
 from ..remedies.commands import READ_ALL
 from ..remedies.identities import group_to_keep, has_unknown_data, join_arguments, share_identity, source_of, weight
 

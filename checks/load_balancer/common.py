@@ -25,10 +25,9 @@ from symphony_doctor.api import (
     Service,
     SettingChange,
     State,
+    is_address,
     known,
 )
-
-from ..common.route_targets import is_address
 
 LABELS = "Traefik labels"
 """The program of pools that Traefik makes of labels of containers."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 
 from symphony_doctor.api import (
@@ -22,6 +21,7 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    is_account_key,
     on_each,
 )
 
@@ -44,8 +44,6 @@ _QUORUM = (
     *SLOW_SERVER,
 )
 """What keeps JetStream from its quorum, here or on the nodes that this one waits for."""
-
-_KEY = re.compile(r"A[A-Z2-7]{55}")
 
 
 @check(
@@ -146,7 +144,7 @@ def log_account_jetstream(
     for account, found in sorted(by_account.items()):
         nodes = _nodes(found)
         name = f"account {account_words(cluster, account)}" if account else "an unnamed account"
-        file = f"accounts/{account}.jwt" if _KEY.fullmatch(account) else "accounts"
+        file = f"accounts/{account}.jwt" if is_account_key(account) else "accounts"
         yield Finding(
             title=f"The log of {listing(nodes)} still reports that JetStream is not enabled for {name}",
             detail="This takes longer than the account resolvers need to synchronise, so retries will not help.",

@@ -20,10 +20,11 @@ from symphony_doctor.api import (
     Subject,
     check,
     known,
+    plural,
     quorum_of,
 )
 
-from ..common.wording import AT_RISK, listing, plural, verb
+from ..common.wording import AT_RISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
 from ..remedies.replacing import form_again, has_no_stream
 from ..remedies.starting import bring_up, fatal_line, list_loading

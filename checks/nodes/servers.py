@@ -28,20 +28,11 @@ from symphony_doctor.api import (
     groups,
     known,
     on_each,
+    plural,
 )
 
 from ..common.clocks import THIS_MACHINE, Clock, electing, odd_clocks
-from ..common.wording import (
-    DIVIDED,
-    LESS_REDUNDANT,
-    SLOW_SERVER,
-    STORE_FAILS,
-    STORE_OUTDATED,
-    differing,
-    listing,
-    plural,
-    verb,
-)
+from ..common.wording import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, STORE_FAILS, STORE_OUTDATED, differing, listing, verb
 from ..remedies.commands import LIST_SERVERS, option, report, restart
 
 _DAY, _HOUR = 86_400, 3600

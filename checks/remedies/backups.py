@@ -24,10 +24,11 @@ from symphony_doctor.api import (
     Seen,
     StreamKey,
     held_streams,
+    plural,
     replicas_wanted,
 )
 
-from ..common.wording import listing, plural, verb
+from ..common.wording import listing, verb
 from .commands import (
     PREPARED_START,
     STOP,

@@ -30,10 +30,11 @@ from symphony_doctor.api import (
     held_streams,
     known,
     path_argument,
+    plural,
     pod_of,
 )
 
-from ..common.wording import listing, plural, verb
+from ..common.wording import listing, verb
 from .backups import back_up_account, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, open_file
 from .paths import accounts_of, copy_accounts, copy_store, move_store_aside, storage_of

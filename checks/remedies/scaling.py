@@ -18,10 +18,11 @@ from symphony_doctor.api import (
     StreamConfig,
     StreamKey,
     Verdict,
+    plural,
 )
 
 from ..common.streams import limit_of
-from ..common.wording import account_words, plural
+from ..common.wording import account_words
 from .commands import nats
 
 _BUCKET = re.compile(r"[a-zA-Z0-9_-]+")

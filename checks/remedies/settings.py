@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Aside,
@@ -20,6 +18,7 @@ from symphony_doctor.api import (
     SettingChange,
     configured_system_account,
     former_system_account,
+    is_account_key,
     on_each,
 )
 
@@ -34,9 +33,6 @@ from .commands import (
 )
 from .paths import storage_of
 from .procedures import node_named, step, them, while_stopped
-
-_KEY = re.compile(r"A[A-Z2-7]{55}")
-"""The public key of an account."""
 
 
 def restore_named_storage(cluster: Cluster, former: Mapping[str, str]) -> Remedy:
@@ -77,7 +73,7 @@ def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remed
     )
     new = {configured_system_account(node_named(cluster, name).nats_config.get()) for name in former}
     target = next(iter(new))
-    if len(new) > 1 or target is None or not _KEY.fullmatch(target) or not _KEY.fullmatch(account):
+    if len(new) > 1 or target is None or not is_account_key(target) or not is_account_key(account):
         return (back,)
     commands = [*step("1. Stop these nodes", *(replace(STOP, node=name) for name in former))]
     for name in former:

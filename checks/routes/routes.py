@@ -24,6 +24,7 @@ from symphony_doctor.api import (
     State,
     Subject,
     check,
+    is_address,
     known,
     on_each,
 )
@@ -33,7 +34,6 @@ from ..common.route_targets import (
     are_connected,
     former_address,
     host_of,
-    is_address,
     is_dialled,
     is_loopback,
     is_misspelt,

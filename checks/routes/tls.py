@@ -31,11 +31,12 @@ from symphony_doctor.api import (
     Signer,
     Subject,
     check,
+    is_address,
     known,
     on_each,
 )
 
-from ..common.route_targets import host_of, is_address
+from ..common.route_targets import host_of
 from ..common.trust import renew, validity
 from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit

@@ -27,11 +27,12 @@ from symphony_doctor.api import (
     check,
     known,
     on_each,
+    plural,
     replicas_wanted,
 )
 
 from ..common.ongoing_complaints import recent_events
-from ..common.wording import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, listing, plural, verb
+from ..common.wording import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, listing, verb
 from ..remedies.commands import edit, restart
 from ..remedies.starting import start
 

@@ -20,6 +20,7 @@ from symphony_doctor.api import (
     check,
     known,
     peer_id,
+    plural,
 )
 
 from ..common.clocks import electing, is_young
@@ -33,7 +34,6 @@ from ..common.wording import (
     account_words,
     by_server_name,
     listing,
-    plural,
 )
 from ..remedies.commands import nats, option, report, show
 

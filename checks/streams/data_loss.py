@@ -36,10 +36,11 @@ from symphony_doctor.api import (
     known,
     on_each,
     peer_id,
+    plural,
     will_be_clustered,
 )
 
-from ..common.wording import DIVIDED, listing, plural, verb
+from ..common.wording import DIVIDED, listing, verb
 from ..remedies.backups import adopt, back_up_and_restore
 from ..remedies.commands import PREPARED_START
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of

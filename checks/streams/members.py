@@ -21,12 +21,13 @@ from symphony_doctor.api import (
     Wait,
     check,
     known,
+    plural,
     preflight_scaling,
     quorum_of,
 )
 
 from ..common.streams import YOUNG, subject_of
-from ..common.wording import DIVIDED, DOWN, ISOLATED, listing, plural, verb
+from ..common.wording import DIVIDED, DOWN, ISOLATED, listing, verb
 from ..remedies.scaling import add_missing_replicas
 
 _WAIT_FOR_PEERS = Wait("JS018", 6)

@@ -25,12 +25,13 @@ from symphony_doctor.api import (
     known,
     name_of_peer,
     peer_id,
+    plural,
     quorum_of,
 )
 
 from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
-from ..common.wording import DIVIDED, ISOLATED, LESS_REDUNDANT, listing, plural, verb
+from ..common.wording import DIVIDED, ISOLATED, LESS_REDUNDANT, listing, verb
 from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, lost_peers, remove_peer, rescue
 from ..remedies.replacing import form_again, has_no_stream
 

@@ -25,10 +25,11 @@ from symphony_doctor.api import (
     UpstreamState,
     check,
     known,
+    plural,
 )
 
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
-from ..common.wording import DIVIDED, LESS_REDUNDANT, account_words, by_server_name, plural
+from ..common.wording import DIVIDED, LESS_REDUNDANT, account_words, by_server_name
 from ..remedies.commands import nats, restart, show
 
 _CLOCKS = 1.0

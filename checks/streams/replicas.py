@@ -27,13 +27,14 @@ from symphony_doctor.api import (
     check,
     known,
     peer_id,
+    plural,
     reported_accounts,
 )
 
 from ..common.clocks import is_young
 from ..common.samples import is_catching_up, replica_before, seconds_between, states_before, trend
 from ..common.streams import STORED, YOUNG, subject_of
-from ..common.wording import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, by_server_name, listing, plural, verb
+from ..common.wording import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, by_server_name, listing, verb
 from ..remedies.commands import restart, show
 from ..remedies.replicas import refill
 from ..remedies.scaling import resubmit

@@ -25,11 +25,12 @@ from symphony_doctor.api import (
     check,
     known,
     on_each,
+    plural,
     size_words,
 )
 
 from ..common.streams import largest_reservations, limit_of
-from ..common.wording import account_words, plural
+from ..common.wording import account_words
 from ..remedies.commands import REPORT_JETSTREAM, edit, nats, push_commands, report
 from ..remedies.scaling import edit_stream
 from ..remedies.starting import fatal_line

@@ -24,11 +24,12 @@ from symphony_doctor.api import (
     Subject,
     check,
     known,
+    plural,
     preflight_scaling,
     replicas_wanted,
 )
 
-from ..common.wording import DIVIDED, DOWN, ISOLATED, LESS_REDUNDANT, UNCHANGEABLE, listing, plural
+from ..common.wording import DIVIDED, DOWN, ISOLATED, LESS_REDUNDANT, UNCHANGEABLE, listing
 from ..remedies.commands import LIST_SERVERS, restart
 from ..remedies.scaling import fewer_replicas, resubmit
 

@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Subject,
     check,
     known,
+    plural,
 )
 
 from ..common.clocks import electing
@@ -30,7 +31,6 @@ from ..common.wording import (
     STORE_OUTDATED,
     account_words,
     by_server_name,
-    plural,
 )
 from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM
 

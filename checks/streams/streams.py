@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     StreamKey,
     check,
     known,
+    plural,
     preflight_scaling,
     replicas_wanted,
     unlisted_accounts,
@@ -38,7 +39,6 @@ from ..common.wording import (
     account_words,
     by_server_name,
     listing,
-    plural,
     short_key,
     verb,
 )

@@ -16,10 +16,10 @@ from symphony_doctor.api import (
     check,
     known,
     mark_in,
+    plural,
 )
 
 from ..common.streams import subject_of
-from ..common.wording import plural
 
 _FINISH = Doctor("fix", ("--select", "JS022"))
 

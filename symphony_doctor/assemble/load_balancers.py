@@ -17,6 +17,7 @@ from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.load_balancer import LoadBalancer, Pool, PoolServer, Service
+from symphony_doctor.model.names import is_address
 
 _UNRELATED = Missing.of(Reason.UNRELATED)
 _ENOUGH = 2
@@ -66,7 +67,7 @@ class _Place(Struct, frozen=True):
         return any(of == service and at == port for of, at in self.ports)
 
     def owns(self, host: str) -> bool:
-        return host in self.hosts or (not _is_address(host) and host.partition(".")[0] in self.labels)
+        return host in self.hosts or (not is_address(host) and host.partition(".")[0] in self.labels)
 
 
 class _View:
@@ -164,7 +165,3 @@ def _place_of(node: Node) -> _Place | None:
         frozenset(heard.labels),
         tuple((service, port.value) for service, port in ports if isinstance(port, Seen)),
     )
-
-
-def _is_address(host: str) -> bool:
-    return ":" in host or host.replace(".", "").isdigit()

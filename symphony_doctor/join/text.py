@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
@@ -11,6 +11,7 @@ from symphony_doctor.join.memory import NamedLoss, obstacle, volatile
 from symphony_doctor.join.site import with_own_data
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import first_few
 
 if TYPE_CHECKING:
     from symphony_doctor.join.plan import JoinPlan
@@ -25,7 +26,6 @@ _RESTART: Final = 10
 """Seconds for the stop and the start of the primary."""
 
 _WIDTH: Final = 78
-_NAMED: Final = 3
 
 
 def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
@@ -82,7 +82,7 @@ def _data_lines(plan: JoinPlan) -> Iterator[str]:
     for (_, name), reason in plan.limited.items():
         limited.setdefault(reason, []).append(name)
     for reason, own in limited.items():
-        yield from wrapped(f"No new replicas for {some(own)}. {reason}.")
+        yield from wrapped(f"No new replicas for {first_few(own, 3)}. {reason}.")
     yield from wrapped(
         f"Every {'other ' if limited else ''}stream gets {wanted} replica{'s' if wanted > 1 else ''}"
         f"{', except mirrors in memory' if len(streams) < len(plan.streams) else ''}. "
@@ -101,18 +101,15 @@ def _memory_lines(plan: JoinPlan) -> Iterator[str]:
     state, cluster = plan.state, plan.nodes[0].network.cluster_name
     names = [each.name for each in volatile(plan.streams) if state is not None and not obstacle(each, state, cluster)]
     if names:
-        yield from wrapped(f"Streams in memory are backed up, and refuse messages until all nodes run: {some(names)}.")
+        yield from wrapped(
+            f"Streams in memory are backed up, and refuse messages until all nodes run: {first_few(names, 3)}."
+        )
 
 
 def loss_lines(losses: Iterable[NamedLoss]) -> Iterator[str]:
     """Yield a warning for each loss."""
     for each in losses:
         yield from wrapped(f"WARNING: {each.text}.")
-
-
-def some(names: Sequence[str]) -> str:
-    """Return the first three names and the number of the others, as text."""
-    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
 
 
 def wrapped(text: str, indent: str = "") -> list[str]:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from functools import cached_property
-from typing import Final
 
 from msgspec.structs import astuple
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore
+from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.safety.node_store import (
@@ -21,9 +20,6 @@ from symphony_doctor.safety.node_store import (
     meta_store,
     will_be_clustered,
 )
-
-_ACCOUNT_KEY: Final = re.compile(r"A[A-Z2-7]{55}")
-"""The public key of an account; in a cluster without an operator, accounts have names."""
 
 
 class Assignments:
@@ -229,7 +225,7 @@ class Assignments:
     def _is_unknown_account(self, account: str) -> bool:
         """Tell whether no node has the JWT of an account: a server neither loads nor deletes its streams."""
         known = self._known_accounts
-        return known is not None and account not in known and _ACCOUNT_KEY.fullmatch(account) is not None
+        return known is not None and account not in known and is_account_key(account)
 
     @cached_property
     def _known_accounts(self) -> frozenset[str] | None:

@@ -19,7 +19,7 @@ from symphony_doctor.join.record import REVERSIBLE, VERSION, JoinRecord, Phase, 
 from symphony_doctor.join.replicas import ReadRoom
 from symphony_doctor.join.site import JoinAccess, JoinFailed, Site, Tell, with_own_data
 from symphony_doctor.join.steps import Join
-from symphony_doctor.join.text import loss_lines, plan_lines, some, wrapped
+from symphony_doctor.join.text import loss_lines, plan_lines, wrapped
 from symphony_doctor.join.undo import (
     REMOVAL,
     leave,
@@ -32,6 +32,7 @@ from symphony_doctor.join.undo import (
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.words import first_few
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.safety.preflight import Room
@@ -177,7 +178,7 @@ async def _is_blocked(site: Site) -> bool:
         return False
     account, why = next(iter(blocked.items()))
     for line in wrapped(
-        f"No credentials for {len(blocked)} accounts with streams: {some(list(blocked))}. For {account}, {why}. "
+        f"No credentials for {len(blocked)} accounts with streams: {first_few(blocked, 3)}. For {account}, {why}. "
         f"Use --repair-creds FILE for each{'' if site.access.makes_keys else ', or --temporary-keys'}."
     ):
         site.tell(line)
@@ -225,7 +226,7 @@ async def _carry_out(request: JoinRequest, site: Site, known: Secrets) -> int:
             raise
     site.tell("")
     for reason, names in work.replication.limited.items():
-        for line in wrapped(f"Too few replicas for {some(names)}: {reason}."):
+        for line in wrapped(f"Too few replicas for {first_few(names, 3)}: {reason}."):
             site.tell(line)
     _must_have_all(site, "join")
     for line in _summary(site):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -20,6 +19,7 @@ from symphony_doctor.formats.nats.stream_meta import EncryptedMetaError
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Disk, Position, Store, StreamDirectory, UnusedStore
+from symphony_doctor.model.names import is_account_key
 from symphony_doctor.sources.files.file_system import MOST_ENTRIES, AccountStreams, FileSystem
 from symphony_doctor.sources.files.partial_read import PartialRead, Reading, partly
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
@@ -43,8 +43,6 @@ _UNIT_FOLDERS: Final = (
     "/run/systemd/generator.late",
 )
 
-_ACCOUNT: Final = re.compile(r"A[A-Z2-7]{55}")
-
 
 _TRIES: Final = 2
 """Times that an account is waited for: the first time it may be another process that does not read it."""
@@ -66,7 +64,7 @@ def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
     accounts = files.list_directory(path, MOST_ENTRIES)
     every: list[tuple[str, str]] = []
     for account in accounts.value if isinstance(accounts, Seen) else ():
-        if _ACCOUNT.fullmatch(account):
+        if is_account_key(account):
             streams = files.list_directory(f"{path}/{account}/streams", MOST_ENTRIES)
             every += ((account, name) for name in (streams.value if isinstance(streams, Seen) else ()))
     if not every:
