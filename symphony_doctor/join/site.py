@@ -263,7 +263,7 @@ class Site:
             await asyncio.sleep(_POLL)
 
     async def objections(self, nodes: Sequence[PlannedNode], *, returns: bool) -> list[Objection]:
-        """Ask the gate about stopping nodes now. ``returns`` says that they are to start again."""
+        """Return the objections of the gate to stopping nodes now. With ``returns``, they must be able to restart."""
         if self._observe is None or not nodes:
             return []
         cluster, names = await self._observe(self), [each.name for each in nodes]
