@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import shlex
 import shutil
 import sys
 import time
@@ -22,13 +21,11 @@ from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
-from symphony_doctor.sources.host.environment import services_of
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -36,6 +33,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.surroundings import Access, Surroundings
 from symphony_doctor.workflows.gather import observe, observe_or_stop, pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, next_command
+from symphony_doctor.workflows.node_services import services_in
 
 _PAUSE = 1.0
 """Seconds between two looks while waiting."""
@@ -76,16 +74,6 @@ def for_people(report: Report, cluster: Cluster, request: Request) -> Report:
 
     services = services_in(cluster, request)
     return with_fix_commands(report, cluster, request, options_of(request, cluster), services)
-
-
-def services_in(cluster: Cluster, request: Request) -> dict[str, str]:
-    """Return the command that controls each node, by its directory; empty where it is unknown."""
-    units = {
-        node.directory: f"systemctl {{action}} {shlex.quote(node.instance.value.unit)}"
-        for node in cluster.nodes
-        if isinstance(node.instance, Seen) and node.instance.value.unit
-    }
-    return {place: service or units.get(place, "") for place, service in services_of(request.directories).items()}
 
 
 async def diagnose_with_snapshot(

@@ -21,7 +21,7 @@ from symphony_doctor.sources.nats.own_users import REPAIR_SUBJECTS
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.containers import pod_of
-from symphony_doctor.workflows.diagnose import services_in
+from symphony_doctor.workflows.node_services import services_in
 
 _JOIN_LASTS: Final = 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires, and a join can copy stores for hours."""
