@@ -64,7 +64,8 @@ def is_elsewhere(node: Node) -> bool:
         return False
     if not node.jetstream.value.enabled or not isinstance(node.health, Seen) or not node.health.value.ok:
         return False
-    loaded = {key for key in stream_directories(node) if key.account in node.accounts.value}
+    # a key without a name stands for streams that were not listed in time
+    loaded = {key for key in stream_directories(node) if key.name and key.account in node.accounts.value}
     served = {StreamKey(each.account, each.config.name) for each in node.jetstream.value.streams}
     return len(loaded) >= _SEVERAL and not loaded & served
 

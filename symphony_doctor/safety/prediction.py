@@ -22,7 +22,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
-from symphony_doctor.model.jetstream import Position, UnusedStore
+from symphony_doctor.model.jetstream import Position, UnusedStore, unlisted_accounts
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.next_start import separating_settings
@@ -315,11 +315,13 @@ class Prediction(WholeCopies):
                 continue  # the directories are those of another store
             name = node.peer_name
             there = {StreamKey(each.account, each.name) for each in node.stream_directories.value}
+            unlisted = unlisted_accounts(node.stream_directories)
             gone = tuple(
                 sorted(
                     key
                     for each in node.jetstream.value.streams
                     if each.config.is_file
+                    and each.account not in unlisted
                     and each.leader == name
                     and self._cluster.observed_at - each.created_at > YOUNG
                     and (key := StreamKey(each.account, each.config.name)) not in there
