@@ -25,12 +25,13 @@ from symphony_doctor.api import (
     UpstreamState,
     check,
     known,
+    on_each,
     plural,
 )
 
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
 from ..common.wording import DIVIDED, LESS_REDUNDANT, account_words, by_server_name
-from ..remedies.commands import nats, restart, show
+from ..remedies.commands import START, STOP, nats, show
 
 _CLOCKS = 1.0
 """Seconds by which the times of two servers can differ."""
@@ -150,7 +151,7 @@ def _outlived(cluster: Cluster, stream: Stream, node: str, origin: Stream) -> Fi
         nodes=(node,),
         evidence=(EvidenceEntry(node, "JSZ", f"no message older than {origin.name}", "older messages, but no lag"),),
         remedies=(
-            restart((node,), "the mirror is in memory and is copied again")
+            _copy_again(node)
             if is_in_memory
             else Remedy(
                 f"Delete the mirror and create it again, with credentials of account {account}",
@@ -179,6 +180,15 @@ def _without_origin(cluster: Cluster, stream: Stream, node: str, origin: str) ->
         ),
         decision=f"Decide whether to restore {origin} or to delete its mirror",
         is_independent=True,
+    )
+
+
+def _copy_again(node: str) -> Remedy:
+    """Stop and start the node of a mirror in memory. The loss of its messages is the purpose: a restart is refused."""
+    return Remedy(
+        f"Restart Symphony on {node}: the mirror is in memory and is copied again",
+        on_each((node,), STOP, START),
+        Risk.DISRUPTIVE,
     )
 
 

@@ -138,7 +138,7 @@ ELSEWHERE: Mapping[str, str] = {
     "CF001 _recode": "tests/unit/checks/test_saved_files.py",
     "AC011 _restore": "tests/integration/test_mirrors.py",
     "JS006 form_again": "tests/integration/test_first_start.py",
-    "JS008 restart": "tests/integration/test_mirrors.py",
+    "JS008 _copy_again": "tests/integration/test_mirrors.py",
     "SV014 restart": "tests/integration/test_stuck_changes.py",
     "LB003 edit": "tests/integration/test_load_balancers.py",
     "QU001 form_again": "tests/integration/test_first_start.py",
