@@ -7,7 +7,7 @@ from enum import IntEnum, StrEnum
 from msgspec import Struct
 
 from symphony_doctor.model.blocks import Block, blocks_of
-from symphony_doctor.model.command import Command, lines_by_node, paste_lines
+from symphony_doctor.model.command import Command, lines_by_node, paste_lines, shell_line
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.steps import AnyStep
 
@@ -76,8 +76,13 @@ class Remedy(Struct, frozen=True):
     without_restart: str = ""
     """the title without the restart that follows an edit: several findings can share one restart"""
     procedure: tuple[AnyStep, ...] = ()
-    fix_command: str = ""
+    fix_arguments: tuple[str, ...] = ()
     """the command with which the doctor applies this remedy, if it can"""
+
+    @property
+    def fix_command(self) -> str:
+        """Return ``fix_arguments`` as a line to paste; empty if there are none."""
+        return shell_line(*self.fix_arguments) if self.fix_arguments else ""
 
     @property
     def lines(self) -> tuple[str, ...]:

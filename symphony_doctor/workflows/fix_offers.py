@@ -12,7 +12,7 @@ from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Command, shell_line
+from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Doctor, OkToStop
@@ -33,7 +33,7 @@ _MOST_PLANNED: Final = 20
 def with_fix_commands(
     report: Report, cluster: Cluster, request: Request, options: tuple[str, ...], services: Mapping[str, str]
 ) -> Report:
-    """Return the report with ``fix_command`` in each remedy of a root finding that `fix` would apply.
+    """Return the report with ``fix_arguments`` in each remedy of a root finding that `fix` would apply.
 
     ``options`` reach the cluster, and ``services`` are the commands that control its nodes, by directory.
     """
@@ -41,7 +41,7 @@ def with_fix_commands(
     built_in = {each.code for each in report.results if each.origin == BUILT_IN_ORIGIN}
     roots, every = (Counter(each.code for each in found) for found in (report.roots, report.findings))
     planned: Counter[str] = Counter()
-    latest: dict[tuple[str, str | None], str] = {}
+    latest: dict[tuple[str, str | None], tuple[str, ...]] = {}
 
     def offered(found: ReportedFinding) -> ReportedFinding:
         if found.cause is not None or found.code not in built_in or not found.finding.remedies:
@@ -50,24 +50,24 @@ def with_fix_commands(
         key = (found.code, remedy.action)
         planned[found.code] += 1
         if planned[found.code] > _MOST_PLANNED:
-            command = latest.get(key, "") if remedy.action else ""
+            command = latest.get(key, ()) if remedy.action else ()
         elif (flags := offers.flags(remedy, found)) is None:
             return found
         else:
             chosen = found.id if roots[found.code] < _ALIKE and every[found.code] > 1 else found.code
-            command = latest[key] = shell_line("symphony-doctor", "fix", "--select", chosen, *flags, *options)
+            command = latest[key] = ("symphony-doctor", "fix", "--select", chosen, *flags, *options)
         return found.with_remedies(_with(each, command) if each is remedy else each for each in found.finding.remedies)
 
     return replace(report, findings=tuple(map(offered, report.findings)))
 
 
-def _with(remedy: Remedy, command: str) -> Remedy:
+def _with(remedy: Remedy, command: tuple[str, ...]) -> Remedy:
     match remedy.procedure:
         case (Doctor(command="fix"),) if command:
             # there is no way by hand
-            return replace(remedy, fix_command=command, commands=(Command((command,), is_shell_line=True),))
+            return replace(remedy, fix_arguments=command, commands=(Command(command),))
         case _:
-            return replace(remedy, fix_command=command)
+            return replace(remedy, fix_arguments=command)
 
 
 class _Offers:

@@ -67,7 +67,9 @@ def read(name: str, document: str) -> str:
         value, _ = json.JSONDecoder().raw_decode(document)
         return document + "\n".join(texts(value))
     if "junit" in name:
-        return document + "\n".join(ET.fromstring(document).itertext())  # noqa: S314 - written here
+        # standard error follows it, and says that something was masked
+        xml = document[: document.rindex("</testsuites>")] + "</testsuites>"
+        return document + "\n".join(ET.fromstring(xml).itertext())  # noqa: S314 - written here
     return document + html.unescape(document)
 
 

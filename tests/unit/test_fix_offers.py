@@ -56,10 +56,10 @@ def test_nothing_is_offered_that_fix_would_not_do() -> None:
 
 
 def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:
-    report = offered(healthy(), restart("node1"), restart("node2"))
+    report = offered(healthy(), *(Remedy(each, (Start(node=each),)) for each in ("node1", "node2")))
     first, second = report.findings
     assert [each.split()[3] for each in commands(report)] == [first.id, second.id]
     assert RepairOptions(findings=frozenset({first.id})).others(report) == {second.id}
     assert RepairOptions().others(report) == set()
-    many = offered(healthy(), *(restart(each.name) for each in healthy().nodes))
+    many = offered(healthy(), *(Remedy(each.name, (Start(node=each.name),)) for each in healthy().nodes))
     assert {each.split()[3] for each in commands(many)} == {"XX001"}

@@ -85,7 +85,7 @@ def test_many_dangerous_remedies_are_shown_all_or_not_at_all() -> None:
 
 def test_the_command_of_the_doctor_comes_first_and_a_short_way_by_hand_follows() -> None:
     def shown(count: int, verbosity: int = 0) -> str:
-        remedy = Remedy("Do", tuple(f"do {each}" for each in range(count)), fix_command="symphony-doctor fix")
+        remedy = Remedy("Do", tuple(f"do {each}" for each in range(count)), fix_arguments=("symphony-doctor", "fix"))
         return screen(builder.report(builder.found("XX001", "x", "X", remedies=(remedy,))), verbosity=verbosity)
 
     assert "  Fix: Do\n    symphony-doctor fix\n  Or by hand:\n    do 0 &&\n    do 1\n" in shown(2)

@@ -39,7 +39,7 @@ def printed(cluster: Cluster, *steps: object, repairs_start: bool = False) -> Re
     @check("XX001", name="x", severity=Severity.ERROR, needs=(), repairs_start=repairs_start)
     def found(_: Cluster):
         """Find something."""
-        yield Finding("It", "", Subject("node", "node2"), (), (), (Remedy("Do it", steps, without_restart="Edit"),))
+        yield Finding("It", "", Subject("node", "node2"), (), (), (Remedy("Do it", steps, without_restart="Do"),))
 
     return diagnose([found], cluster).findings[0].finding.remedies[0]
 
@@ -51,7 +51,7 @@ def test_all_give_the_same_objection(state, words: str) -> None:
     assert words in "\n".join(stopping_lines(stopping(cluster, ("node2",)), 3))
     assert words in obstacle(Gate(cluster), "node2", Operation.RESTART)
     remedy = printed(cluster, *EDIT_AND_RESTART)
-    assert remedy.title.startswith("Edit. Do not restart node2 yet. ")
+    assert remedy.title.startswith("Do. Do not restart node2 yet. ")
     assert words in remedy.title
     assert remedy.lines == ("# Edit nats.config",)
 
