@@ -176,7 +176,8 @@ def test_the_load_balancer_of_the_specification_has_no_finding(lab: HostLab) -> 
         lab["node1"].write("/run/nginx.conf", path.read_text())
     lab.set_system_seed(is_there=True)
     done = lab["node1"].doctor(
-        "run --json --timeout 30s --ssh --samples 2 --interval 1s --load-balancer /run/nginx.conf"
+        # the mirrors of a node that an earlier test has frozen need a heartbeat of their origin
+        "run --json --timeout 30s --wait 90s --ssh --samples 2 --interval 1s --load-balancer /run/nginx.conf"
     )
     assert (done.status, roots(done), skipped(done)) == (0, [], set())
 

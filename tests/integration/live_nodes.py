@@ -13,7 +13,7 @@ from .program import doctor
 def assert_seen_whole(lab: Lab, urls: Iterable[str], environment: dict[str, str]) -> None:
     """Check that all evidence of a healthy cluster is there, and that a dead node is found."""
     nodes = [part for url in urls for part in ("--node", url)]
-    arguments = ("run", "--format", "json", *nodes, "--creds", str(lab.system_credentials))
+    arguments = ("run", "--format", "json", "--timeout", "30s", *nodes, "--creds", str(lab.system_credentials))
     done = doctor(*arguments, environment=environment)
     assert done.codes == set()
     assert done.status == 0, [each["reason"] for each in done.report["checks"] if each["unproven"]]

@@ -211,7 +211,7 @@ def test_an_identity_is_repaired_while_containers_are_stopped(
     serve(docker, lab.root, tmp_path, {name: (f"{tmp_path / name}:/opt/symphony",) for name in NODES})
     before = (tmp_path / "node2" / "nats.config").read_text()
     access = [part for name in NODES for part in ("--node", f"docker://{name}/opt/symphony")]
-    access += ["--creds", str(lab.system_credentials), "--journal", str(tmp_path / "journal")]
+    access += ["--creds", str(lab.system_credentials), "--timeout", "30s", "--journal", str(tmp_path / "journal")]
 
     def call(*arguments: str) -> Done:
         return doctor(*arguments, environment=docker.environment, within=400)
@@ -237,7 +237,7 @@ def test_nodes_in_containers_are_repaired_restarted_and_put_back(docker: Daemon,
     }
     serve(docker, origin, tmp_path, mounts)
     access = [part for name in NODES for part in ("--node", f"docker://{name}/opt/symphony")]
-    access += ["--creds", str(origin / "credentials" / "system.creds")]
+    access += ["--creds", str(origin / "credentials" / "system.creds"), "--timeout", "30s"]
     # the third has no volume, which is a finding
     others = ("--ignore", "K8002")
     journal = ("--journal", str(tmp_path / "journal"))

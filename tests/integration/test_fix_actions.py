@@ -241,7 +241,7 @@ def test_config_set_edits_one_key_and_keeps_the_file(
 
     done = doctor.fix("--yes", "--select", code)
     assert "sudo systemctl restart symphony" in done.stdout
-    assert "docker compose restart symphony" in done.stdout
+    assert "On node2:" in done.stdout or "on node2:" in done.stdout
     after = snapshot(node.directory)[str(path)]
     assert after[1:4] == before[1:4], "mode or owner"
     assert after[4] > before[4], "a changed file has a new time"

@@ -142,8 +142,7 @@ def test_ac003_fault_accounts_of_another_cluster(tmp_path: Path) -> None:
         assert finding["title"] == "node1, node2 and node3 have 5 accounts of another operator"
         for line in finding["remedies"][1]["commands"]:
             if not line.startswith("#"):
-                words = shlex.split(line.removeprefix("sudo "))
-                subprocess.run([*words[:-1], str(tmp_path)], check=True)
+                subprocess.run(shlex.split(line.removeprefix("sudo ")), check=True)
         assert Doctor(lab).run("both")[1]["findings"] == []
     finally:
         asyncio.run(lab.stop())

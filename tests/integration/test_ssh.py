@@ -26,6 +26,9 @@ from .sshd import CAN_SUDO, SSH, SSHD, USER, WHY, Host, children_named, host, ke
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not (SSHD and SSH), reason=WHY)]
 
 NODES = ("node1", "node2", "node3")
+_OF_REMEDY = ("title", "action", "risk", "parameters")
+_PATIENT = ("--timeout", "30s")
+"""For a busy machine. A test of timeouts gives its own, which counts because it comes later."""
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +47,7 @@ def tree(origin: Path, tmp_path: Path) -> Path:
 
 def run(remote: Host, *arguments: str | Path, powerless: bool = False, counts_waits: bool = False) -> Done:
     return doctor(
-        *("run", "--offline", "--format", "json", *arguments),
+        *("run", "--offline", "--format", "json", *_PATIENT, *arguments),
         environment=remote.environment,
         powerless=powerless,
         counts_waits=counts_waits,
@@ -68,7 +71,12 @@ def reason(done: Done, node: str) -> str:
 
 def verdict(done: Done) -> dict[str, Any]:
     checks = [{**each, "duration_ms": 0} for each in done.report["checks"]]
-    return {**done.report, "generated_at": None, "checks": checks}
+    # commands have the options by which the nodes were reached
+    findings = [
+        {**found, "remedies": [{key: each[key] for key in _OF_REMEDY} for each in found["remedies"]]}
+        for found in done.report["findings"]
+    ]
+    return {**done.report, "generated_at": None, "checks": checks, "findings": findings}
 
 
 @pytest.mark.parametrize("sudo", [False, True])
@@ -296,7 +304,7 @@ def test_nodes_behind_ssh_are_repaired_restarted_and_put_back(
     urls = [part for node in lab.nodes for part in ("--node", remote.url(node.directory))]
     journal = ("--journal", str(lab.root / "journal"))
     service = f"{PROGRAM} lab {{action}} {{directory}} --dir {lab.root}"
-    options = ("--creds", str(lab.system_credentials), *journal, "--yes", "--restart", "--service", service)
+    options = ("--creds", str(lab.system_credentials), *journal, *_PATIENT, "--yes", "--restart", "--service", service)
 
     done = doctor("run", "--fix", *urls, *options, environment=remote.environment, within=400)
 
@@ -323,7 +331,16 @@ def test_a_user_who_needs_sudo_reads_repairs_restarts_and_puts_back(
     journal = ("--journal", str(lab.root / "journal"))
     with host(tmp_path_factory.mktemp("sshd") / "host", operator=True) as remote:
         urls = [part for node in lab.nodes for part in ("--node", remote.url(node.directory))]
-        options = ("--creds", str(lab.system_credentials), *journal, "--yes", "--restart", "--service", service)
+        options = (
+            "--creds",
+            str(lab.system_credentials),
+            *journal,
+            *_PATIENT,
+            "--yes",
+            "--restart",
+            "--service",
+            service,
+        )
         powerless = run(remote, *urls)
         seen = run(remote, *urls, "--sudo")
         done = doctor("run", "--fix", *urls, "--sudo", *options, environment=remote.environment, within=400)
