@@ -98,7 +98,8 @@ class Renderer:
     def path(self, name: str | None, path: str | Aside) -> str:
         """Return a path of a node in full, if its directory is known."""
         if isinstance(path, Aside):
-            path = path.marked(f"{datetime.fromtimestamp(self.cluster.observed_at, UTC):%Y%m%d-%H%M%S}")
+            mark = f"{datetime.fromtimestamp(self.cluster.observed_at, UTC):%Y%m%d-%H%M%S}"
+            return replace(path, base=self.path(name, path.base)).marked(mark)
         node = self.cluster.node(name or "")
         if node is None:
             return path if name is None else posixpath.join(self.surroundings.here, path)
@@ -108,7 +109,7 @@ class Renderer:
             if path == file and isinstance(evidence, Seen) and evidence.where.endswith(f"/{file}"):
                 path = evidence.where
         # paths in evidence already include the node's directory; those from checks are relative to it
-        is_as_read = path.startswith(f"{node.host_directory.rstrip('/')}/")
+        is_as_read = path.partition("/")[0] == node.host_directory.partition("/")[0]
         return posixpath.normpath(
             posixpath.join(self.surroundings.here, "" if is_as_read else node.host_directory, path)
         )

@@ -286,3 +286,13 @@ def test_a_copy_to_another_host_fails_if_its_first_half_does() -> None:
         "ssh node2 sudo mkdir -p /opt/symphony/storage",
         f"bash -o pipefail -c 'sudo tar -C {STORE} -c . | ssh node2 sudo tar -C {STORE} -xp'",
     )
+
+
+@pytest.mark.parametrize(
+    ("path", "full"),
+    [("storage", "/here/lab/n1/storage"), ("lab/n1/storage", "/here/lab/n1/storage"), ("lab/n1", "/here/lab/n1"),
+     ("lab/disk", "/here/lab/disk"), ("/data", "/data")],
+)  # fmt: skip
+def test_paths_of_a_node_that_was_named_by_a_relative_path_are_printed_in_full(path: str, full: str) -> None:
+    (line,) = printed((MoveAside(path, Aside(path), node="node1"),), first_in("lab/n1"), here="/here")
+    assert line.startswith(f"sudo mv -T {full} {full}.before-")
