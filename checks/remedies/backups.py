@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     Risk,
     Run,
     Seen,
+    StreamConfig,
     StreamKey,
     held_streams,
     plural,
@@ -36,6 +37,7 @@ from .commands import (
     nats,
     open_file,
 )
+from .nats_versions import has_newer_settings, keeping_settings
 from .paths import accounts_of, move_store_aside, storage_of, stream_directories
 from .procedures import MOST_STREAMS, discard, node_named, owner, step, whole_store
 from .scaling import config_of, scale
@@ -107,9 +109,9 @@ def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], 
         yield from step(
             f"3. Back up, with credentials of account {owner(cluster, account)}",
             *(
-                (back_up_account(account, server),)
+                (back_up_account(cluster, account, own, server),)
                 if is_new
-                else (back_up_stream(StreamKey(account, each), server) for each in own)
+                else (back_up_stream(cluster, StreamKey(account, each), server) for each in own)
             ),
             node=name,
             account=account,
@@ -121,14 +123,27 @@ def _backup_of(key: StreamKey) -> str:
     return f"backup-{key.account[:8]}/{key.name}"
 
 
-def back_up_account(account: str, server: str | None) -> Nats:
-    """Return the command that saves all streams of an account. ``server`` is the only one that has them."""
-    return Nats(("backup", "account", f"backup-{account[:8]}", "-f"), server=server)
+def _saving(words: tuple[str, str], newer: tuple[str, ...], cluster: Cluster, keys: Iterable[StreamKey]) -> Nats:
+    """Return a command in the words that all versions know, or in newer ones if old versions would drop a setting."""
+    if any(has_newer_settings(config_of(cluster, key)) for key in keys):
+        return Nats(newer, version="0.5.1")
+    return Nats(words)
 
 
-def back_up_stream(key: StreamKey, server: str | None = None) -> Nats:
+def back_up_account(cluster: Cluster, account: str, names: Iterable[str], server: str | None) -> Nats:
+    """Return the command that saves all streams of an account, for those with some ``names``.
+
+    ``server`` is the only one that has them.
+    """
+    keys = (StreamKey(account, each) for each in names)
+    command = _saving(("account", "backup"), ("backup", "account"), cluster, keys)
+    return replace(command, options=(f"backup-{account[:8]}", "-f"), server=server)
+
+
+def back_up_stream(cluster: Cluster, key: StreamKey, server: str | None = None) -> Nats:
     """Return the command that saves a stream. ``server`` is the only one that has it."""
-    return Nats(("backup", "stream"), key.name, (_backup_of(key),), server=server)
+    command = _saving(("stream", "backup"), ("backup", "stream"), cluster, (key,))
+    return replace(command, name=key.name, options=(_backup_of(key),), server=server)
 
 
 def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
@@ -139,7 +154,8 @@ def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
 
 def restore_stream(cluster: Cluster, key: StreamKey) -> Nats:
     """Return the command that restores a stream from its backup, with the replicas that it should have."""
-    return Nats(("backup", "restore", "stream", _backup_of(key), *replicas(cluster)))
+    command = _saving(("stream", "restore"), ("backup", "restore", "stream"), cluster, (key,))
+    return replace(command, options=(_backup_of(key), *replicas(cluster)))
 
 
 def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
@@ -218,7 +234,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
             # Symphony creates its own buckets when it starts
             "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
             f"Use credentials of account {owner(cluster, key.account)}",
-            *_created(node_named(cluster, name), saved[name], key),
+            *_created(node_named(cluster, name), saved[name], key, config_of(cluster, key)),
             node=name,
         )
     commands += step("5. Stop all nodes", *(replace(STOP, node=name) for name in everyone))
@@ -253,14 +269,14 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     )
 
 
-def _created(holder: Node, saved: Aside, key: StreamKey) -> Iterator[AnyStep]:
+def _created(holder: Node, saved: Aside, key: StreamKey, settings: StreamConfig | None) -> Iterator[AnyStep]:
     """Yield the commands that create a stream and its consumers as they are in a saved store, with one replica.
 
     With several replicas, the data would have to agree with their Raft logs.
     """
     folder = f"/{stream_directories(key)[0]}"
     config = ("--config", replace(saved, below=f"{folder}/meta.inf"))
-    yield nats("stream", "add", name=key.name, options=(*config, "--replicas", "1"))
+    yield keeping_settings(nats("stream", "add", name=key.name, options=(*config, "--replicas", "1")), settings)
     if key.name.startswith(("-", "@")):
         return
     for each in holder.store.get().consumers:

@@ -218,7 +218,9 @@ CHECK_CONFIGURATION = Run(("symphony-doctor", "run", "--offline", "--select", "C
 
 def push_commands(file: str) -> tuple[AnyStep, ...]:
     """Return the commands that push the JWT in a file to every resolver: with a line end first, then without."""
-    push = Nats(("req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin"), is_system=True, input=file)
+    words = ("req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin")
+    # without the option, older versions send an empty request unless their output is a terminal
+    push = Nats(words, is_system=True, input=file, version="0.3.1")
     return replace(push, feed=("awk", "1")), replace(push, feed=("tr", "-d", "[:space:]"))
 
 

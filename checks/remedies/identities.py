@@ -307,10 +307,13 @@ def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[Strea
                 Pause(10),
                 node=name,
             )
-        for account in dict.fromkeys(each.account for each in own):
+        names: dict[str, list[str]] = {}
+        for each in own:
+            names.setdefault(each.account, []).append(each.name)
+        for account, of_account in names.items():
             yield from step(
                 f"Back up, with credentials of account {owner(cluster, account)}",
-                back_up_account(account, node.client_url),
+                back_up_account(cluster, account, of_account, node.client_url),
                 node=name,
                 account=account,
             )

@@ -23,7 +23,7 @@ from symphony_doctor.api import (
 
 from ..common.streams import limit_of
 from ..common.wording import account_words
-from .commands import nats
+from .nats_versions import keeping_settings
 
 _BUCKET = re.compile(r"[a-zA-Z0-9_-]+")
 _TWO_MINUTES = 120 * 10**9
@@ -79,10 +79,13 @@ def edit_stream(
     """Change one number of a stream. For a bucket `stream edit` asks a question, so `kv edit` is used where it can."""
     options = _bucket_options(stream, config, option)
     if options is not None:
-        return nats(
-            "kv", "edit", name=stream.removeprefix("KV_"), options=(bucket_option or option, str(value), *options)
-        )
-    return nats("stream", "edit", name=stream, options=(option, str(value), "-f"))
+        options = (bucket_option or option, str(value), *options)
+        version = "0.3.2" if _ONLY_NEW_VERSIONS in options else ""
+        return Nats(("kv", "edit"), stream.removeprefix("KV_"), options, version=version)
+    # every version turns acknowledgements on unless it is told otherwise
+    kept = ("--no-ack",) if config is not None and config.shown.get("no_ack") == "true" else ()
+    command = Nats(("stream", "edit"), stream, (option, str(value), "-f", *kept), asks=stream.startswith("KV_"))
+    return keeping_settings(command, config)
 
 
 def config_of(cluster: Cluster, key: StreamKey) -> StreamConfig | None:
@@ -176,11 +179,17 @@ def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy
     )
 
 
-def resubmit(cluster: Cluster, stream: Stream) -> Remedy:
+def _reapplied(stream: Stream, code: str) -> Nats | Doctor:
+    """Return the doctor's command unless `kv edit` can do it: `stream edit` sends nothing if it sees no difference."""
+    command = edit_stream(stream.name, stream.config, "--replicas", stream.config.num_replicas)
+    return command if command.words[0] == "kv" else Doctor("fix", ("--select", code))
+
+
+def resubmit(cluster: Cluster, stream: Stream, code: str) -> Remedy:
     """Send the unchanged configuration again: the member that lacks its replica creates it."""
     return Remedy(
         f"Reapply the stream configuration, with credentials of account {account_words(cluster, stream.account)}",
-        (edit_stream(stream.name, stream.config, "--replicas", stream.config.num_replicas),),
+        (_reapplied(stream, code),),
         Risk.SAFE,
         "stream.resubmit",
         (("account", stream.account), ("stream", stream.name)),

@@ -201,7 +201,7 @@ def _replica_remedies(
     down = tuple(name for name in nodes if (node := cluster.node(name)) is not None and node.is_down)
     if down:
         return start(down)
-    again = resubmit(cluster, stream)
+    again = resubmit(cluster, stream, "JS003")
     look = Remedy("Check whether the replica catches up", (show("stream", "info", name=stream.name),))
     known = [name for name in nodes if cluster.node(name) is not None]
     # its configuration is there already: to reapply it does nothing

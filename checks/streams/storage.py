@@ -31,7 +31,7 @@ from symphony_doctor.api import (
 
 from ..common.streams import largest_reservations, limit_of
 from ..common.wording import account_words
-from ..remedies.commands import REPORT_JETSTREAM, edit, nats, push_commands, report
+from ..remedies.commands import REPORT_JETSTREAM, edit, push_commands, report
 from ..remedies.scaling import edit_stream
 from ..remedies.starting import fatal_line
 
@@ -196,11 +196,9 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
             continue
         percent = 100 * used / limit
         amount, of = (size_words(used), size_words(limit)) if key == "max_bytes" else (f"{used:,}", f"{limit:,}")
-        change = (
-            edit_stream(stream.name, stream.config, "--max-bytes", 2 * limit, bucket_option="--max-bucket-size")
-            if key == "max_bytes"
-            else nats("stream", "edit", name=stream.name, options=("--max-msgs", str(2 * limit), "-f"))
-        )
+        # `kv edit` would reset max_msgs, so it is never used for a bucket that has it
+        option = "--max-bytes" if key == "max_bytes" else "--max-msgs"
+        change = edit_stream(stream.name, stream.config, option, 2 * limit, bucket_option="--max-bucket-size")
         yield Finding(
             title=f"Stream {stream.name} is at {percent:.0f} % of its {key}: {amount} of {of}",
             detail="At the limit, the stream refuses new messages.",

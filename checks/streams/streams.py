@@ -245,7 +245,7 @@ def _directory_remedies(cluster: Cluster, stream: Stream, nodes: tuple[str, ...]
     if stream.listed_by & set(nodes):
         # a server that lost the files under it fails to write any configuration into them until it is restarted
         return (fetch,)
-    again = resubmit(cluster, stream)
+    again = resubmit(cluster, stream, "JS002")
     return (again, fetch)
 
 
@@ -293,7 +293,7 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
         f"restart loses them. Use credentials of account {account_words(cluster, stream.account)}",
         (
             # it is deleted only after the backup has succeeded
-            back_up_stream(key),
+            back_up_stream(cluster, key),
             replace(nats("stream", "rm", name=stream.name, options=("-f",)), is_joined=True),
             restore_stream(cluster, key),
         ),

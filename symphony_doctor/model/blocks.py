@@ -16,6 +16,7 @@ from symphony_doctor.model.command import (
     EDITOR,
     EXPORT_CREDENTIALS,
     Command,
+    cautions,
     command_line,
     command_of,
     edit_instruction,
@@ -91,7 +92,7 @@ def _possible(commands: list[Command]) -> Iterator[Command]:
 
 def _continues(commands: tuple[Command, ...], command: Command) -> bool:
     """Return whether a command can follow others in their block. A line of shell code can have its own operators."""
-    if not commands or command.is_shell_line or commands[-1].is_shell_line:
+    if not commands or any(each.is_shell_line or each.asks for each in (commands[-1], command)):
         return False
     return command.only_reads or not commands[-1].only_reads
 
@@ -137,5 +138,6 @@ def _text(part: _Part, before: _Part | None, *, has_hosts: bool) -> str:
     if any(each.is_relative for each in part.commands):
         lead.append("in the directory of Symphony")
     opening = ", ".join(lead)
-    sentences = ". ".join(filter(None, (*map(harmless, part.headings), part.task.removeprefix("# "))))
+    said = (*map(harmless, part.headings), *cautions(part.commands), part.task.removeprefix("# "))
+    sentences = ". ".join(filter(None, said))
     return f"{opening[0].upper()}{opening[1:]}: {sentences}".rstrip() if opening else sentences

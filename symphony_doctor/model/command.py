@@ -125,6 +125,18 @@ class Command(Struct, frozen=True, tag=True):
     """it has a path that starts at the node's directory, which is unknown"""
     checks_pipe: bool = False
     """it also fails if the first program of its pipe fails"""
+    nats_version: str = ""
+    """the first version of the nats command line that can run it; empty if all supported ones can"""
+    asks: bool = False
+    """it asks a question, and would take the next pasted line for the answer"""
+
+
+def cautions(commands: Sequence[Command]) -> Iterator[str]:
+    """Yield the sentences that a person must read before pasting some commands."""
+    if versions := [each.nats_version for each in commands if each.nats_version]:
+        yield f"Needs nats {max(versions, key=lambda each: [*map(int, re.findall('[0-9]+', each))])} or later"
+    if any(each.asks for each in commands):
+        yield "Paste the nats command alone, and answer its question with yes"
 
 
 def path_argument(path: str) -> str:
@@ -194,7 +206,8 @@ def _block(commands: tuple[Command, ...], *, in_order: bool) -> tuple[str, ...]:
     return tuple(_lines(commands))
 
 
-def _lines(commands: Iterable[Command]) -> Iterator[str]:
+def _lines(commands: Sequence[Command]) -> Iterator[str]:
+    yield from (f"# {each}" for each in cautions(commands))
     heading = ""
     has_told = False
     for command in commands:

@@ -196,6 +196,10 @@ class Nats(RemedyStep, frozen=True):
     pipe: tuple[str, ...] = ()
     removes: str | None = None
     """the node or the peer that it removes from the meta group"""
+    version: str = ""
+    """the first version of ``nats`` that can run it, if 0.2.2 cannot; older ones must fail and change nothing"""
+    asks: bool = False
+    """it asks a question that no option answers"""
 
     @property
     def operation(self) -> Operation | None:

@@ -333,6 +333,8 @@ class _Pass:
             pipe=words if step.feed else step.pipe,
             account=step.account,
             needs_credentials=bool(server) and access.has_logins and not step.is_system and not login,
+            nats_version=step.version,
+            asks=step.asks,
         )
         yield self._inside(step.node, command, step.feed) if step.feed else command
 

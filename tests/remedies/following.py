@@ -25,9 +25,11 @@ _LOOKS = re.compile(
     r"|tar(?!.* -x)|nsc describe|symphony-doctor|docker (compose logs|logs|ps|container inspect)"
     r"|ss|systemctl (status|show)|kubectl( -n \S+)? (get|describe|logs))\b"
     r"|nats (server (list|ls|report|request|info|check)|(stream|str|kv|consumer) (info|ls|list|report|state|subjects)"
-    r"|(account|backup) (info|account|backup|stream)|req .*\$SYS\.REQ\.CLAIMS\.(LIST|LOOKUP)))"
+    r"|stream backup|(account|backup) (info|account|backup|stream)|req .*\$SYS\.REQ\.CLAIMS\.(LIST|LOOKUP)))"
 )
 """Commands that change nothing of a cluster; a backup is one of them."""
+
+_BACKUPS = ("nats backup", "nats stream backup", "nats account backup")
 
 _ACCOUNT = re.compile(r"credentials of account (\S+)")
 _ONE_BY_ONE = re.compile(r"one (node )?(at a time|after the other)|waiting? for each", re.IGNORECASE)
@@ -93,7 +95,7 @@ def follow(hosts: Hosts, finding: dict[str, Any], remedy: dict[str, Any], editor
         credentials = _credentials(hosts.lab, f"{heading} {remedy['title']}", line)
         ran = _run(hosts, line, node, credentials)
         done.ran.append(ran)
-        if ran.status != 0 and (changes(line) or line.startswith("nats backup") or ran.status == 127):
+        if ran.status != 0 and (changes(line) or line.startswith(_BACKUPS) or ran.status == 127):
             done.problem = f"`{line}` ended with {ran.status}: {ran.output.strip()[-300:]}"
             return done
     return done
@@ -104,7 +106,7 @@ def lines(remedy: dict[str, Any]) -> Iterator[tuple[str | None, str, str]]:
     for step in remedy["steps"]:
         alternative, heading = False, ""
         for line in step["commands"]:
-            if line.startswith("# First save"):
+            if line.startswith(("# First save", "# Needs nats")):
                 continue
             if line.startswith("#") and not line.startswith(("# No command", EDITS)):
                 alternative, heading = line.startswith("# or "), line
@@ -129,7 +131,7 @@ def _run(hosts: Hosts, line: str, node: str | None, credentials: Path) -> Ran:
         if (
             ran.status == 0
             or "nats " not in line
-            or not (changes(line) or line.startswith("nats backup"))
+            or not (changes(line) or line.startswith(_BACKUPS))
             or time.monotonic() > deadline
         ):
             return ran

@@ -27,6 +27,9 @@ _QUIET = 2.0
 _FLAGS = {
     "-f",
     "--no-mirror",
+    "--no-ack",
+    "--allow-fast",
+    "--no-allow-fast",
     "--force",
     "--force-stdin",
     "--raw",

@@ -159,7 +159,7 @@ def test_ac002_fault_pushes_the_newest(tmp_path: Path) -> None:
         tree.write(name, f"accounts/{tree.user.key}.jwt", older)
     finding = only("AC002", tree.cluster())
     assert finding.nodes == ("node1", "node3")
-    assert str(tree.directory("node2")) in finding.remedies[-1].lines[0]
+    assert str(tree.directory("node2")) in finding.remedies[-1].lines[1]
 
 
 def test_ac002_fault_of_the_same_second(tmp_path: Path) -> None:
@@ -236,7 +236,7 @@ def test_ac003_fault_each_flaw(how: str, said: str, tmp_path: Path) -> None:
     finding = only("AC003", tree.cluster())
     assert finding.nodes == ("node2",)
     assert said in finding.detail
-    assert str(tree.directory("node1")) in finding.remedies[-1].lines[0]
+    assert str(tree.directory("node1")) in finding.remedies[-1].lines[1]
 
 
 def test_ac003_fault_on_every_node() -> None:
@@ -252,7 +252,9 @@ def test_ac003_fault_on_every_node() -> None:
     finding = only("AC003", cluster)
     assert finding.nodes == ("node1", "node2", "node3")
     assert finding.remedies[0].title.startswith("Reissue the account's JWT")
-    assert all(USER in line for line in finding.remedies[0].lines)
+    needs, *pushes = finding.remedies[0].lines
+    assert needs == "# Needs nats 0.3.1 or later"
+    assert [USER in line for line in pushes] == [True, True]
 
 
 def test_ac004_absent_on_three_nodes() -> None:
@@ -343,7 +345,7 @@ def test_ac001_fault_tells_where_it_was_looked_for(tmp_path: Path) -> None:
     assert [(entry.source, entry.actual) for entry in finding.evidence] == [
         ("node1", "present"), ("node2", "missing"), ("node3", "present"),
     ]  # fmt: skip
-    assert str(tree.directory("node1") / "accounts" / f"{tree.user.key}.jwt") in finding.remedies[0].lines[0]
+    assert str(tree.directory("node1") / "accounts" / f"{tree.user.key}.jwt") in finding.remedies[0].lines[1]
 
 
 def test_ac001_fault_after_names_that_are_no_accounts(tmp_path: Path) -> None:

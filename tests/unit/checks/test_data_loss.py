@@ -142,7 +142,7 @@ def test_dl001_fault_on_two_nodes_both_are_backed_up_before_any_starts_as_a_memb
         write_stream(store(tree, name), USER, f"ALONE-{name}", last=100, replicas=1)
     (remedy,) = only("DL001", tree.cluster()).remedies
     commands = [each for each in remedy.commands if isinstance(each, Command)]
-    saved = [at for at, each in enumerate(commands) if each.arguments[:3] == ("nats", "backup", "stream")]
+    saved = [at for at, each in enumerate(commands) if each.arguments[:3] == ("nats", "stream", "backup")]
     members = [at for at, each in enumerate(commands) if each.comment.startswith("5.")]
     assert [commands[at].node for at in saved] == list(NODES[1:])
     assert max(saved) < min(members)
@@ -205,7 +205,9 @@ def test_dl001_fault_a_bucket_made_while_the_node_ran_alone(tree: Tree) -> None:
     assert "KV_alone" in finding.detail
     # the server deletes its own copy in between: the backup must be on the host that restores it
     backups = [
-        each for each in finding.remedies[0].commands if isinstance(each, Command) and "backup" in each.arguments
+        each
+        for each in finding.remedies[0].commands
+        if isinstance(each, Command) and {"backup", "restore"} & {*each.arguments}
     ]
     assert [each.node for each in backups] == ["node1", "node1"]
 

@@ -155,9 +155,9 @@ def test_data_of_the_other_identity_is_saved_before_and_restored_afterwards() ->
     (remedy,) = only("ID004", cluster).remedies
     assert remedy.title.startswith("Back up 1 stream of node2 first")
     lines = [" ".join(each.arguments) for each in remedy.commands if isinstance(each, Command)]
-    saved = next(at for at, line in enumerate(lines) if line.startswith("nats backup account"))
+    saved = next(at for at, line in enumerate(lines) if line.startswith("nats account backup"))
     copied = next(at for at, line in enumerate(lines) if line.startswith("scp"))
-    restored = next(at for at, line in enumerate(lines) if line.startswith("nats backup restore stream"))
+    restored = next(at for at, line in enumerate(lines) if line.startswith("nats stream restore"))
     assert saved < copied < restored
 
 

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
+from symphony_doctor.checks.remedies.scaling import edit_stream, resubmit
 
+from symphony_doctor.model.blocks import blocks_of
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.identity import Tier
+from symphony_doctor.model.steps import Pause
+from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import USER, healthy, stream_state
 
 from .judging import only
@@ -15,6 +19,7 @@ from .test_streams import plus
 
 OWN = ("symphony-doctor fix --select JS001",)
 BY_HAND = "nats kv edit jobs --replicas 3"
+GUARDED = ("# Needs nats 0.3.2 or later", f"{BY_HAND} --no-mirror")
 
 
 def limited(cluster: Cluster, *tiers: Tier) -> Cluster:
@@ -34,9 +39,9 @@ def remedy(name: str, settings: dict[str, str], *tiers: Tier, mirror: str | None
     ("settings", "lines"),
     [
         ({"max_msgs_per_subject": "1", "discard": '"new"', "subjects.0": '"$KV.jobs.>"'}, (BY_HAND,)),
-        ({"max_msgs_per_subject": "10"}, (f"{BY_HAND} --no-mirror",)),
-        ({"metadata.owner": '"x"'}, (f"{BY_HAND} --no-mirror",)),
-        ({"max_age": "1000000000", "duplicate_window": "1000000000"}, (f"{BY_HAND} --no-mirror",)),
+        ({"max_msgs_per_subject": "10"}, GUARDED),
+        ({"metadata.owner": '"x"'}, GUARDED),
+        ({"max_age": "1000000000", "duplicate_window": "1000000000"}, GUARDED),
         ({"max_msgs_per_subject": "-1"}, OWN),
         ({"discard": '"old"'}, OWN),
         ({"max_msgs": "1000"}, OWN),
@@ -54,6 +59,38 @@ def test_a_replica_is_added_again_only_with_the_tier_between(tiers: tuple[int, .
     cluster = plus(healthy(), replace(state, config=replace(state.config, num_replicas=3)))
     (found,) = only("JS018", limited(cluster, *(Tier(each, -1, -1, -1, -1) for each in tiers))).remedies
     assert (found.lines[0].startswith("nats "), "needs the tier R2" in found.title) == (is_printed, not is_printed)
+
+
+@pytest.mark.parametrize(
+    ("setting", "option", "text"),
+    [
+        ("no_ack", "--no-ack", ""),
+        ("allow_atomic", "--no-allow-fast", "Needs nats 0.4.0 or later"),
+        ("allow_batched", "--allow-fast", "Needs nats 0.4.0 or later"),
+    ],
+)
+def test_stream_edit_keeps_a_setting_or_fails(setting: str, option: str, text: str) -> None:
+    (block,) = remedy("orders", {setting: "true"}).blocks
+    assert (block.text, block.lines) == (text, (f"nats stream edit orders --replicas 3 -f {option}",))
+
+
+def test_only_a_bucket_is_reapplied_with_the_nats_command_line() -> None:
+    cluster = plus(plus(healthy(), stream_state("orders", USER, ("node1",))), stream_state("KV_jobs", USER, ("node1",)))
+    steps = [
+        resubmit(cluster, each, "JS003").commands for each in cluster.streams if each.name in {"KV_jobs", "orders"}
+    ]
+    assert [Renderer(cluster).commands(each)[0].arguments[:2] for each in steps] == [
+        ("nats", "kv"),
+        ("symphony-doctor", "fix"),
+    ]
+
+
+def test_a_command_that_asks_is_pasted_alone() -> None:
+    steps = (Pause(1), edit_stream("KV_jobs", None, "--max-msgs", 10), Pause(2))
+    before, asking, after = blocks_of(Renderer(healthy()).commands(steps), in_order=True)
+    assert (before.lines, after.lines) == (("sleep 1",), ("sleep 2",))
+    assert asking.lines == ("nats stream edit KV_jobs --max-msgs 10 -f",)
+    assert "alone, and answer its question" in asking.text
 
 
 def test_the_doctor_scales_what_can_lose_messages_or_stop() -> None:

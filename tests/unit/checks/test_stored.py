@@ -214,7 +214,7 @@ def test_js009_a_limit_of_one_kind_that_is_not_set_hides_no_other() -> None:
             BUCKET,
             "max_bytes",
             "95 % of its max_bytes: 950 bytes of 1000 bytes",
-            "nats kv edit jobs --max-bucket-size 2000 --no-mirror",
+            "# Needs nats 0.3.2 or later\nnats kv edit jobs --max-bucket-size 2000 --no-mirror",
         ),
         (
             "orders",
@@ -228,7 +228,7 @@ def test_js009_a_limit_of_one_kind_that_is_not_set_hides_no_other() -> None:
 def test_js009_raises_the_limit_that_is_reached(name: str, limit: str, title: str, command: str) -> None:
     (finding,) = judge("JS009", limited(healthy(), 950, name=name, limit=limit)).findings
     assert finding.title == f"Stream {name} is at {title}"
-    assert finding.remedies[0].lines == (command,)
+    assert finding.remedies[0].lines == tuple(command.split("\n"))
 
 
 def test_js009_near_miss_below_the_share() -> None:

@@ -110,8 +110,8 @@ def test_js002_fault_the_only_copy_is_backed_up_before_it_is_deleted() -> None:
     assert finding.nodes == ("node1",)
     (remedy,) = finding.remedies
     saved, restored = [each for each in remedy.commands if isinstance(each, Command)]
-    assert (saved.arguments[:3], saved.then[:3]) == (("nats", "backup", "stream"), ("nats", "stream", "rm"))
-    assert restored.arguments[:4] == ("nats", "backup", "restore", "stream")
+    assert (saved.arguments[:3], saved.then[:3]) == (("nats", "stream", "backup"), ("nats", "stream", "rm"))
+    assert restored.arguments[:3] == ("nats", "stream", "restore")
 
 
 @pytest.mark.parametrize("code", ["AC001", "AC003"])
