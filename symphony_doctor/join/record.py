@@ -7,7 +7,6 @@ paths, stream configurations and public keys, but no secret.
 from __future__ import annotations
 
 import hashlib
-import os
 import shutil
 from collections import Counter
 from collections.abc import Collection, Iterable
@@ -20,7 +19,7 @@ from msgspec import Struct, field
 from symphony_doctor.errors import InputError, JournalError, UsageError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.remedies.files import synchronise, write_all
+from symphony_doctor.remedies.files import write_all, writing
 from symphony_doctor.remedies.jetstream_requests import StreamRecord
 from symphony_doctor.sources.files.reading import read_file
 
@@ -156,17 +155,10 @@ class RecordFile:
 
     def save(self, record: JoinRecord) -> None:
         """Write the record, and wait until it is on the disk."""
-        temporary = self.path.with_suffix(".new")
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-            try:
+            with writing(self.path) as handle:
                 write_all(handle, msgspec.json.encode(record))
-                os.fsync(handle)
-            finally:
-                os.close(handle)
-            temporary.replace(self.path)
-            synchronise(self.folder)
         except OSError as error:
             why = (error.strerror or "unknown error").lower()
             raise JournalError(f"cannot write the join record {self.path}: {why}. The join stopped") from None

@@ -20,7 +20,7 @@ from msgspec import Struct, field
 from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.remedies.files import synchronise, write_all
+from symphony_doctor.remedies.files import synchronise, write_all, writing
 from symphony_doctor.sources.files.reading import read_file
 
 NAME = "journal.jsonl"
@@ -154,7 +154,8 @@ class Journal:
         try:
             folder.mkdir(mode=0o700, exist_ok=True)
             if not path.exists():
-                _write(path, content)
+                with writing(path) as handle:
+                    write_all(handle, content)
         except OSError as error:
             raise _unwritten(path, error) from None
         return path
@@ -170,19 +171,3 @@ def last_of_each(entries: tuple[Entry, ...]) -> dict[str, Entry]:
 
 def _unwritten(path: Path, error: OSError) -> JournalError:
     return JournalError(f"cannot write to the journal {path}: {(error.strerror or 'unknown error').lower()}")
-
-
-def _write(path: Path, content: bytes) -> None:
-    temporary = path.with_suffix(".new")
-    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-    try:
-        try:
-            write_all(handle, content)
-            os.fsync(handle)
-        finally:
-            os.close(handle)
-        temporary.replace(path)
-    except BaseException:
-        temporary.unlink(missing_ok=True)
-        raise
-    synchronise(path.parent)

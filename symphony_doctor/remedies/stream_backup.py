@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import Any, Final
 import nats.errors
 from nats.aio.client import Client
 
-from symphony_doctor.remedies.files import synchronise, write_all
+from symphony_doctor.remedies.files import write_all, writing
 from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
 
 _PART: Final = 128 * 1024
@@ -31,13 +30,11 @@ async def back_up(client: Client, stream: str, path: Path) -> None:
 
     Only a standalone server or the leader of the stream responds.
     """
-    temporary = path.with_suffix(".new")
     inbox = client.new_inbox()
     parts = await client.subscribe(inbox)
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        try:
+        with writing(path) as handle:
             answer = await ask_jetstream(
                 client, f"STREAM.SNAPSHOT.{stream}", {"deliver_subject": inbox, "chunk_size": _PART}
             )
@@ -50,18 +47,12 @@ async def back_up(client: Client, stream: str, path: Path) -> None:
             status = (part.headers or {}).get("Status", "")
             if status.startswith(("4", "5")):
                 raise RequestFailed(f"cannot back up stream {stream}: the server reports status {status}")
-            os.fsync(handle)
-        finally:
-            os.close(handle)
-        temporary.replace(path)
-        synchronise(path.parent)
     except OSError as error:
         why = (error.strerror or "no response").lower()
         raise RequestFailed(f"cannot back up stream {stream} to {path}: {why}") from None
     except nats.errors.Error as error:
         raise RequestFailed(f"cannot back up stream {stream}: {error}") from None
     finally:
-        temporary.unlink(missing_ok=True)
         await parts.unsubscribe()
 
 
