@@ -325,7 +325,7 @@ def _issue_account(lab: Lab, finding: dict[str, Any]) -> None:
     if account is None:
         raise CannotEditError(f"{key} is no user's account: nobody issues its JWT")
     jwt = identity.sign_user_account(lab.keys.identity, account.seed, account.name)
-    lab.keys.users[lab.keys.users.index(account)] = common.reissued(account, jwt)
+    lab.keys.users[lab.keys.users.index(account)] = replace(account, jwt=jwt)
     for folder in (lab.nodes[0].directory, lab.nodes[0].directory / layout.ACCOUNTS):
         layout.write_private(folder / f"{account.key}.jwt", jwt)
 

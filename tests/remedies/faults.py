@@ -187,7 +187,7 @@ async def system_account_changed(lab: Lab) -> None:
     """Name a new system account in the files of all nodes; the servers still run with the old one."""
     own = lab.keys.identity
     changed = replace(own, system=replace(own.system, seed=create_seed(Kind.ACCOUNT)))
-    changed = replace(changed, system=common.reissued(changed.system, sign_system(changed)))
+    changed = replace(changed, system=replace(changed.system, jwt=sign_system(changed)))
     changed = replace(changed, operator_jwt=faults_identity._operator_jwt(changed, changed.system.key))
     for node in common.names(lab):
         faults_identity._give_identity(lab, node, changed)

@@ -7,7 +7,6 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from symphony_doctor.lab import layout, sample_data
 from symphony_doctor.lab.errors import LabError
@@ -119,11 +118,6 @@ def write_configuration(lab: LabServers, node: str, identity: Identity) -> None:
     )
 
 
-def reissued(account: AccountKeys, jwt: str) -> AccountKeys:
-    """Give the same account with another JWT."""
-    return replace(account, jwt=jwt)
-
-
 async def stop_all(lab: LabServers, nodes: tuple[str, ...]) -> None:
     """Stop nodes at the same time."""
     await asyncio.gather(*(lab.stop_node(name) for name in nodes))
@@ -132,3 +126,10 @@ async def stop_all(lab: LabServers, nodes: tuple[str, ...]) -> None:
 async def start_all(lab: LabServers, nodes: tuple[str, ...]) -> None:
     """Start nodes at the same time."""
     await asyncio.gather(*(lab.start_node(name) for name in nodes))
+
+
+async def settle_without(lab: LabServers, name: str) -> None:
+    """Wait until the other nodes have settled, if they are a majority."""
+    rest = others(lab, name)
+    if len(rest) * 2 > len(names(lab)):
+        await sample_data.wait_settled(lab, rest)

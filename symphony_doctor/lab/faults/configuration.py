@@ -81,9 +81,7 @@ async def port_clash(lab: LabServers, node: str | None = None, *, peer: str | No
         await lab.stop_node(name)
     if lab.node(name).pid is not None:
         raise LabError(f"{name} runs although {far} uses its port")
-    rest = common.others(lab, name)
-    if len(rest) * 2 > len(common.names(lab)):
-        await sample_data.wait_settled(lab, rest)
+    await common.settle_without(lab, name)
     return MadeFault(
         "port-clash", f"{name} uses the client port of {far}", nodes=tuple(sorted((name, far))), key=str(taken)
     )

@@ -64,7 +64,7 @@ async def wizard_showing(lab: LabServers, node: str | None = None) -> MadeFault:
     layout.write_private(directory / layout.SYMPHONY_CONFIG, json.dumps(kept, indent=2) + "\n")
     lab.node_state(name).in_setup = True
     lab.save()
-    await _settle(lab, name)
+    await common.settle_without(lab, name)
     return MadeFault("wizard-showing", f"{name} still shows the setup wizard", nodes=(name,))
 
 
@@ -81,8 +81,8 @@ async def operator_differs(lab: LabServers, node: str | None = None) -> MadeFaul
     changed = replace(changed, system=own.system, symphony=own.symphony)
     changed = replace(
         changed,
-        system=common.reissued(own.system, sign_system(changed)),
-        symphony=common.reissued(own.symphony, sign_symphony(changed)),
+        system=replace(own.system, jwt=sign_system(changed)),
+        symphony=replace(own.symphony, jwt=sign_symphony(changed)),
     )
     await _restart_as(lab, name, changed)
     return MadeFault("operator-differs", f"{name} trusts a different operator", nodes=(name,))
@@ -93,7 +93,7 @@ async def system_account_differs(lab: LabServers, node: str | None = None) -> Ma
     name = common.victim(lab, node, least=2)
     own = lab.keys.identity
     changed = replace(own, system=replace(own.system, seed=create_seed(Kind.ACCOUNT)))
-    changed = replace(changed, system=common.reissued(changed.system, sign_system(changed)))
+    changed = replace(changed, system=replace(changed.system, jwt=sign_system(changed)))
     changed = replace(changed, operator_jwt=_operator_jwt(changed, changed.system.key))
     await _restart_as(lab, name, changed)
     return MadeFault(
@@ -132,13 +132,7 @@ async def _restart_as(lab: LabServers, name: str, identity: Identity) -> None:
     await lab.stop_node(name)
     _give_identity(lab, name, identity)
     await lab.start_node(name)
-    await _settle(lab, name)
-
-
-async def _settle(lab: LabServers, name: str) -> None:
-    rest = common.others(lab, name)
-    if len(rest) * 2 > len(common.names(lab)):
-        await sample_data.wait_settled(lab, rest)
+    await common.settle_without(lab, name)
 
 
 def _operator_jwt(identity: Identity, system_account: str) -> str:

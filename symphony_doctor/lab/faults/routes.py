@@ -24,7 +24,7 @@ async def cluster_name(lab: LabServers, node: str | None = None, *, value: str =
     name = common.victim(lab, node, least=2)
     common.edit_nats_config(lab, name, f"name: {layout.CLUSTER_NAME}\n", f"name: {value}\n")
     await lab.restart_node(name)
-    await _settle_without(lab, name)
+    await common.settle_without(lab, name)
     return MadeFault("cluster-name", f"cluster.name is {value} on {name}", nodes=(name,), key="cluster.name")
 
 
@@ -60,7 +60,7 @@ async def route_password(lab: LabServers, node: str | None = None) -> MadeFault:
         layout.write_private(path, text.replace("cluster {\n", "cluster {\n" + block))
     await common.stop_all(lab, common.names(lab))
     await common.start_all(lab, common.names(lab))
-    await _settle_without(lab, name)
+    await common.settle_without(lab, name)
     return MadeFault(
         "route-password", f"{name} has a different password for routes", nodes=(name,), key="cluster.authorization"
     )
@@ -118,7 +118,7 @@ async def dead_node(lab: LabServers, node: str | None = None) -> MadeFault:
     """Kill one node."""
     name = common.victim(lab, node, least=2)
     await lab.stop_node(name, kill=True)
-    await _settle_without(lab, name)
+    await common.settle_without(lab, name)
     return MadeFault("dead-node", f"{name} was killed", nodes=(name,))
 
 
@@ -128,7 +128,7 @@ async def hung_node(lab: LabServers, node: str | None = None) -> MadeFault:
     process = lab.node_state(name).process
     if process is None or not process.send(signal.SIGSTOP):
         raise LabError(f"{name} is not running")
-    await _settle_without(lab, name)
+    await common.settle_without(lab, name)
     return MadeFault("hung-node", f"{name} hangs", nodes=(name,))
 
 
@@ -194,9 +194,3 @@ async def wait_until_cut(lab: LabServers, one: str, two: str) -> None:
         await control.until(complaint, within=30)
     await sample_data.wait_settled(lab, (middle[0], one, two, *middle[1:]))
     await mirrors.reconnect(lab, middle[0])
-
-
-async def _settle_without(lab: LabServers, name: str) -> None:
-    rest = common.others(lab, name)
-    if len(rest) * 2 > len(common.names(lab)):
-        await sample_data.wait_settled(lab, rest)

@@ -135,9 +135,7 @@ async def jetstream_disabled(lab: LabServers, node: str | None = None) -> MadeFa
         raise LabError(f"{name}: no jetstream block in its nats.config")
     common.edit_nats_config(lab, name, block[0], "")
     await lab.restart_node(name)
-    rest = common.others(lab, name)
-    if len(rest) * 2 > len(common.names(lab)):
-        await sample_data.wait_settled(lab, rest)
+    await common.settle_without(lab, name)
     return MadeFault("jetstream-disabled", f"{name} runs without JetStream", nodes=(name,), key="jetstream")
 
 
