@@ -108,11 +108,6 @@ class Picture(Struct, frozen=True):
     legend: tuple[Reach, ...]
     notes: tuple[str, ...]
 
-    @property
-    def is_drawn(self) -> bool:
-        """Tell whether each node has a column of its own."""
-        return 1 < len(self.nodes) <= MOST_DRAWN
-
 
 def picture_of(overview: Overview, now: float, *, verbose: bool = False) -> Picture:
     """Return what there is to draw at ``now``, in Unix seconds.

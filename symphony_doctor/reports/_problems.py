@@ -195,7 +195,7 @@ def _problem(
     first = roots[0]
     nodes = tuple(dict.fromkeys(node for root in roots for node in root.finding.nodes))
     details = tuple(dict.fromkeys(line for root in roots for line in paragraphs(root.finding.detail)))
-    evidence = tuple(dict.fromkeys(_clean(entry) for root in roots for entry in root.finding.evidence))
+    evidence = tuple(dict.fromkeys(clean_entry(entry) for root in roots for entry in root.finding.evidence))
     shown = _foremost(evidence, {one_line(node) for node in nodes}, most)
     single = len(roots) == 1
     return Problem(
@@ -217,7 +217,8 @@ def _problem(
     )
 
 
-def _clean(entry: EvidenceEntry) -> EvidenceEntry:
+def clean_entry(entry: EvidenceEntry) -> EvidenceEntry:
+    """Return an entry with each text on one line."""
     return EvidenceEntry(*map(one_line, (entry.source, entry.where, entry.expected, entry.actual)))
 
 

@@ -24,16 +24,17 @@ def change_lines(before: Report | None, now: Report) -> Iterator[str]:
     undecided = {result.code for result in now.results if result.status.value in {"skipped", "crashed"}}
     for id_, found in here.items():
         if id_ not in then:
-            yield f"{at} + {_words(found)}"
+            yield f"{at} + {finding_line(found)}"
         elif then[id_].severity is not found.severity:
-            yield f"{at} ! {_words(found)}, was {then[id_].severity.word}"
+            yield f"{at} ! {finding_line(found)}, was {then[id_].severity.word}"
     for id_, found in then.items():
         if id_ not in here:
-            yield f"{at} {'?' if found.code in undecided else '-'} {_words(found)}"
+            yield f"{at} {'?' if found.code in undecided else '-'} {finding_line(found)}"
     if before.is_unproven != now.is_unproven:
         yield f"{at} {one_line_verdict(now)}"
 
 
-def _words(found: ReportedFinding) -> str:
+def finding_line(found: ReportedFinding) -> str:
+    """Return the severity, code, title and nodes of a finding."""
     where = f" (on {listing(found.finding.nodes)})" if found.finding.nodes else ""
     return f"{found.severity.word.upper()} {one_line(found.code)} {one_line(found.finding.title)}{where}"

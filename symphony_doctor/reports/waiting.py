@@ -7,7 +7,8 @@ from collections.abc import Set as AbstractSet
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports._words import listing, one_line, plural
+from symphony_doctor.reports._words import one_line, plural
+from symphony_doctor.reports.changes import finding_line
 
 _MOST = 8
 """Lines of one kind: who waits reads the first ones, the report at the end has all."""
@@ -36,7 +37,7 @@ def waiting_lines(before: Report | None, now: Report, transient: AbstractSet[str
         parts.append("missing data")
     yield f"still waiting, at most {left:.0f} s: {', '.join(parts)}"
     for kind, words in ((staying, _STAYS), (passing, _PASSES)):
-        yield from (f"  {_words(each)}: {words}" for each in kind[:_MOST])
+        yield from (f"  {finding_line(each)}: {words}" for each in kind[:_MOST])
         if len(kind) > _MOST:
             yield f"  and {len(kind) - _MOST} more: {words}"
     yield from (f"  missing: {each}" for each in lacking[:_MOST])
@@ -54,8 +55,3 @@ def _found(report: Report) -> list[ReportedFinding]:
 def _lacking(report: Report) -> list[str]:
     reasons = (*report.unseen, *(result.reason for result in report.results if result.unproven))
     return list(dict.fromkeys(one_line(each) for each in reasons))
-
-
-def _words(found: ReportedFinding) -> str:
-    where = f" (on {listing(found.finding.nodes)})" if found.finding.nodes else ""
-    return f"{found.severity.word.upper()} {one_line(found.code)} {one_line(found.finding.title)}{where}"

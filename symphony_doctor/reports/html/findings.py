@@ -11,7 +11,7 @@ from msgspec import Struct
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.overview import NodeState, Overview
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports._problems import Problem, Repair, place_of, problems_of
+from symphony_doctor.reports._problems import Problem, Repair, clean_entry, place_of, problems_of
 from symphony_doctor.reports._words import ago, listing, one_line, paragraphs
 
 _MOST_ROWS: Final = 6
@@ -114,7 +114,7 @@ class _Nodes:
 
     def card(self, number: int, problem: Problem) -> Card:
         single = len(problem.roots) == 1
-        evidence = tuple(dict.fromkeys(_clean(entry) for root in problem.roots for entry in root.finding.evidence))
+        evidence = tuple(dict.fromkeys(clean_entry(entry) for root in problem.roots for entry in root.finding.evidence))
         rows = evidence if single else ()
         return Card(
             number=number,
@@ -150,16 +150,12 @@ class _Nodes:
             title=one_line(finding.title),
             place=place_of(finding.nodes, (finding.subject,), self._everywhere),
             details=paragraphs(finding.detail),
-            evidence=tuple(dict.fromkeys(map(_clean, finding.evidence))),
+            evidence=tuple(dict.fromkeys(map(clean_entry, finding.evidence))),
             nodes=self._numbers(finding.nodes),
         )
 
     def _numbers(self, names: Iterable[str]) -> tuple[int, ...]:
         return tuple(sorted({self.places[name] for name in names}))
-
-
-def _clean(entry: EvidenceEntry) -> EvidenceEntry:
-    return EvidenceEntry(*map(one_line, (entry.source, entry.where, entry.expected, entry.actual)))
 
 
 def _by_code(explained: Iterable[ReportedFinding]) -> Iterator[list[ReportedFinding]]:
