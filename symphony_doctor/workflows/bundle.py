@@ -194,10 +194,9 @@ def write_names(bundle: Path, mapping: Mapping[str, str], environment: Mapping[s
     return path
 
 
+# The parts that can be left out of a bundle.
 LOGS = "logs"
 ANSWERS = "answers"
-PARTS = (LOGS, ANSWERS)
-"""What can be left out of a bundle."""
 
 
 class BundleOptions(Struct, frozen=True):

@@ -8,7 +8,7 @@ import tarfile
 from pathlib import Path
 from typing import Any
 
-from symphony_doctor.formats.secrets.scan import scan
+from tests.secret_scan import scan
 
 from .conftest import Doctor
 from .program import call

@@ -75,7 +75,6 @@ _ALPHABET: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 _DIGITS: Final = str.maketrans(_ALPHABET, "0123456789abcdefghijklmnopqrstuv")
 _LETTERS: Final = {kind: _ALPHABET[prefix >> 3] for kind, prefix in _PREFIXES.items()}
 _SEED: Final = 18 << 3
-_PRIVATE: Final = 15 << 3
 
 _RAW_LENGTH: Final = 32
 _PUBLIC_LENGTH: Final = 56

@@ -15,7 +15,6 @@ from symphony_doctor.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, RESOLVER, TOP
-from symphony_doctor.formats.secrets.scan import scan
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import Missing, Reason, State
@@ -25,6 +24,7 @@ from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, healthy, installed_checks, replace, token
 from symphony_doctor.workflows.gather import cluster_of
+from tests.secret_scan import scan
 from tests.unit.bundles.people import NAMES
 from tests.unit.bundles.planting import planted
 

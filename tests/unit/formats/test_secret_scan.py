@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
-from symphony_doctor.formats.secrets.scan import scan
+from tests.secret_scan import scan
 
 SEED = create_seed(Kind.OPERATOR)
 PEM = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA\n-----END PRIVATE KEY-----"
