@@ -9,8 +9,8 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 
 sys.path.append(str(Path(__file__).parents[1]))  # last: the installed package stands before the tree
+from tools.check_pages import rule_pages
 from tools.make_docs import builtin_checks
-from tools.rule_pages import rule_pages
 
 
 def on_files(files: Files, *, config: MkDocsConfig) -> Files:

@@ -47,7 +47,7 @@ def complete_codes(_context: click.Context, _parameter: click.Parameter, typed: 
     """Complete the last of several codes: ``--select RT,JS0``."""
     from click.shell_completion import CompletionItem
 
-    from symphony_doctor.workflows.rules import load_rules
+    from symphony_doctor.workflows.check_selection import load_rules
 
     before, comma, last = typed.rpartition(",")
     rules = load_rules(()).checks

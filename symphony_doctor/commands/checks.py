@@ -53,7 +53,7 @@ def command() -> None:
 def list_(checks_directories: tuple[Path, ...], verbose: bool) -> None:
     """List all checks with code, name and severity."""
     from symphony_doctor.reports.check_list import list_checks
-    from symphony_doctor.workflows.rules import load_rules, not_loaded
+    from symphony_doctor.workflows.check_selection import load_rules, not_loaded
 
     loaded = load_rules(checks_directories)
     click.echo(list_checks(loaded.checks, verbose=verbose))
@@ -69,7 +69,7 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     import shutil
 
     from symphony_doctor.reports.check_list import explain_check
-    from symphony_doctor.workflows.rules import choose, load_rules
+    from symphony_doctor.workflows.check_selection import choose, load_rules
 
     chosen = choose(load_rules(checks_directories), [code], [])
     width = min(100, shutil.get_terminal_size().columns)
@@ -96,8 +96,8 @@ def new(code: str, name: str | None, directory: Path | None, built_in: bool) -> 
       symphony-doctor checks new SV900 --name old-server --built-in
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.errors import UsageError
+    from symphony_doctor.workflows.check_selection import load_rules
     from symphony_doctor.workflows.new_check import write_built_in, write_in_directory
-    from symphony_doctor.workflows.rules import load_rules
 
     name = name or code.lower()
     if built_in and directory is not None:

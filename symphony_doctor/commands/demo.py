@@ -11,8 +11,8 @@ import click
 
 from symphony_doctor.commands.lab import LabFailed
 from symphony_doctor.errors import DoctorError, UsageError
+from symphony_doctor.workflows.check_selection import load_rules
 from symphony_doctor.workflows.diagnose import diagnose_cluster, diagnose_with_snapshot, for_people, new_secrets, write
-from symphony_doctor.workflows.rules import load_rules
 
 if TYPE_CHECKING:
     from symphony_doctor.lab.cluster import Lab

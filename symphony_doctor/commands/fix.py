@@ -87,8 +87,8 @@ def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click 
     """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps."""
     from symphony_doctor.remedies.history import choose_steps_to_undo, history, plan_of
     from symphony_doctor.remedies.journal import default_directory
+    from symphony_doctor.workflows.check_selection import providers
     from symphony_doctor.workflows.repair import all_actions, open_journal, undo
-    from symphony_doctor.workflows.rules import providers
 
     known = new_secrets()
     journal = open_journal(options["journal"] or default_directory(os.environ), known)

@@ -38,8 +38,8 @@ from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.check_selection import choose, load_rules, not_loaded, providers
 from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, write
-from symphony_doctor.workflows.rules import choose, load_rules, not_loaded, providers
 
 F = TypeVar("F", bound=Callable[..., Any])
 

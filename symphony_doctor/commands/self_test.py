@@ -11,9 +11,9 @@ from symphony_doctor.cli.request import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.check_selection import load_rules, not_loaded
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.rules import load_rules, not_loaded
 
 UNPROVEN = 3
 

@@ -57,9 +57,9 @@ from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.check_selection import load_rules, not_loaded
 from symphony_doctor.workflows.gather import cluster_of, gather
 from symphony_doctor.workflows.next_command import credentials_command
-from symphony_doctor.workflows.rules import load_rules, not_loaded
 
 if TYPE_CHECKING:
     from symphony_doctor.bundles.pseudonyms import Pseudonyms

@@ -34,12 +34,12 @@ from symphony_doctor.safety.stopping import Stopping, stopping
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.check_selection import load_rules
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.reach import reach_of, shells_of
 from symphony_doctor.workflows.repair import cluster_title
+from symphony_doctor.workflows.repair_access import reach_of, shells_of
 from symphony_doctor.workflows.restart import caught_up
-from symphony_doctor.workflows.rules import load_rules
 
 _STARTS_WITHIN: Final = 180.0
 

@@ -20,7 +20,7 @@ from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.reach import reach_of
+from symphony_doctor.workflows.repair_access import reach_of
 from symphony_doctor.workflows.restart import restarts_of
 
 _ALIKE: Final = 3

@@ -39,9 +39,9 @@ from symphony_doctor.safety.preflight import Room
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.check_selection import load_rules
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join_checks import check_plan, check_stops
-from symphony_doctor.workflows.rules import load_rules
 
 _HEALTHY_WITHIN = 60.0
 _PAUSE = 2.0

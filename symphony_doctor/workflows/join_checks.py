@@ -24,8 +24,8 @@ from symphony_doctor.sources.files.file_system import FileSystem, Kind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.check_selection import choose, load_rules
 from symphony_doctor.workflows.gather import cluster_of, gather, observe
-from symphony_doctor.workflows.rules import choose, load_rules
 
 _FAMILIES: Final = ("CF", "ID", "RT")
 

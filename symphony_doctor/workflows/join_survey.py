@@ -14,7 +14,7 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.reach import reach_of, system_user, with_working_directory
+from symphony_doctor.workflows.repair_access import reach_of, system_user, with_working_directory
 
 
 class Survey(Struct, frozen=True):

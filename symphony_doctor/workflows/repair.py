@@ -54,12 +54,12 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
+from symphony_doctor.workflows.check_selection import load_rules, providers
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge, surroundings_of
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
-from symphony_doctor.workflows.reach import reach_of, shells_of, system_user
+from symphony_doctor.workflows.repair_access import reach_of, shells_of, system_user
 from symphony_doctor.workflows.restart import planned_restarts, restart_nodes
-from symphony_doctor.workflows.rules import load_rules, providers
 
 
 class NotUndone(DoctorError):  # noqa: N818 - named by what it is

@@ -29,7 +29,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.reach import reach_of
+from symphony_doctor.workflows.repair_access import reach_of
 
 from .conftest import PROGRAM
 from .fixing import Repairer, snapshot, stream_config, update_stream

@@ -161,7 +161,7 @@ def start(path: Path, tree: ast.Module, tests: tuple[Path, ...], seconds: int) -
         status = int(pytest.main([*options, *map(str, tests)]))
         if status == 0 and (codes := _codes(path)):
             # what holds for every rule is asked last: it is many tests
-            status = int(pytest.main([*options, "-k", " or ".join(codes), str(_UNIT / "test_all_rules.py")]))
+            status = int(pytest.main([*options, "-k", " or ".join(codes), str(_UNIT / "test_all_checks.py")]))
     finally:
         os._exit(status)
 

@@ -29,8 +29,8 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed, with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows.reach import reach_of
 from symphony_doctor.workflows.repair import RepairSetting, look_and_repair
+from symphony_doctor.workflows.repair_access import reach_of
 from symphony_doctor.workflows.restart import due, obstacle, planned_restarts, restart_nodes
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
