@@ -55,7 +55,7 @@ class Server:
         self._client = client
         self._greeting = greeting
         self._accounts = accounts
-        self._told: dict[str, tuple[dict[str, Any], list[bytes]]] = {}
+        self._responses: dict[str, tuple[dict[str, Any], list[bytes]]] = {}
 
     async def prepare(self) -> None:
         """Make the answers that take long, so that no client waits for that."""
@@ -123,13 +123,13 @@ class Server:
         """Return one page of JSZ; the first request with some options makes all pages."""
         offset, limit = options.pop("offset", 0), options.pop("limit", _ALL_ACCOUNTS)
         key = json.dumps([subject, options])
-        if key not in self._told:
+        if key not in self._responses:
             reply = await self._client.request(
                 subject, json.dumps({**options, "limit": _ALL_ACCOUNTS}).encode(), timeout=60
             )
             answer = json.loads(reply.data)
-            self._told[key] = answer, list(self._repeat(answer["data"].pop("account_details")))
-        answer, every = self._told[key]
+            self._responses[key] = answer, list(self._repeat(answer["data"].pop("account_details")))
+        answer, every = self._responses[key]
         answer["data"]["total"] = len(every)
         head = json.dumps(answer).encode().removesuffix(b"}}")
         return b'%s, "account_details": [%s]}}' % (head, b",".join(every[offset : offset + limit]))

@@ -111,11 +111,11 @@ def _advertise_own(key: str, entries: list[EvidenceEntry]) -> Remedy:
         own = entries[0].expected
         change = f"set {key} to the node's own address ({own} on {entries[0].source})"
         return configure("nats.config", (entries[0].source,), change, key=key, operation="set", value=own)
-    told = [f"{entry.expected} on {entry.source}" for entry in entries if entry.expected != _OWN]
+    advertised = [f"{entry.expected} on {entry.source}" for entry in entries if entry.expected != _OWN]
     return edit(
         "nats.config",
         [entry.source for entry in entries],
-        f"set {key} to the node's own address" + (f" ({', '.join(told)})" if told else ""),
+        f"set {key} to the node's own address" + (f" ({', '.join(advertised)})" if advertised else ""),
     )
 
 

@@ -77,7 +77,7 @@ def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     configs = {node: seen.value for node, seen in nats.items()}
     together = _all_on_one_host([_configured(config) for config in configs.values()])
-    told = {node: _told_hosts(cluster, node) for node in configs}
+    advertised = {node: _route_hosts(cluster, node) for node in configs}
     listening = {node: _listen_hosts(config) for node, config in configs.items()}
     sockets = {node: _sockets(cluster, node) for node in configs}
     ports = {node: [*_nats_ports(config)] for node, config in configs.items()}
@@ -85,7 +85,7 @@ def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
         ports[node].append(_ui_port(symphony[node].value))
     clashes: dict[int, dict[str, _Port]] = {}
     for one, other in combinations(configs, 2):
-        if not (together or told[one] & told[other] or listening[one] & listening[other]):
+        if not (together or advertised[one] & advertised[other] or listening[one] & listening[other]):
             continue
         if sockets[one] & sockets[other]:
             continue  # both servers listen there, so they are on different hosts
@@ -195,7 +195,7 @@ def _all_on_one_host(routes: list[frozenset[tuple[str, int]]]) -> bool:
     return all(routes) and (hosts <= LOOPBACK_HOSTS or (len(hosts) == 1 and len(every) > 1))
 
 
-def _told_hosts(cluster: Cluster, name: str) -> frozenset[str]:
+def _route_hosts(cluster: Cluster, name: str) -> frozenset[str]:
     """Return the hosts at which the others' routes find a node: of loopback every host has its own."""
     return (
         frozenset(

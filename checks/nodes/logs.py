@@ -27,7 +27,7 @@ from symphony_doctor.api import (
 
 from ..common.ongoing_complaints import Complaint, current_logs, ongoing_complaints
 from ..common.wording import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, account_words, listing, verb
-from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, reach, read_log, show
+from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, probe_port, read_log, show
 
 _QUORUM = (
     Because("QU001", Same.CLUSTER),
@@ -219,13 +219,13 @@ def log_kv_create_failed(
     for bucket, found in sorted(by_bucket.items()):
         nodes = _nodes(found)
         stream = f"KV_{bucket}" if bucket else "a bucket that the line does not name"
-        reason, look = _find_refusal(found[-1].event.refusal, bucket)
+        reason, inspection = _find_refusal(found[-1].event.refusal, bucket)
         remedies = (
-            (Remedy("Check what prevents it, with credentials of the bucket's account", (look,)),)
+            (Remedy("Check what prevents it, with credentials of the bucket's account", (inspection,)),)
             if reason
             else (
                 Remedy("Check that every node reports its peers, with system-account credentials", (LIST_SERVERS,)),
-                Remedy("Check whether the bucket exists now, with credentials of its account", (look,)),
+                Remedy("Check whether the bucket exists now, with credentials of its account", (inspection,)),
             )
         )
         yield Finding(
@@ -302,7 +302,7 @@ def log_route_errors(
             evidence=tuple(each.entry("stable routes") for each in found),
             remedies=(
                 Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,)),
-                *_reach(nodes, peers),
+                *_port_probes(nodes, peers),
                 _read_on(nodes),
             ),
         )
@@ -320,12 +320,12 @@ _REASONS = {
 }
 
 
-def _reach(nodes: tuple[str, ...], peers: Iterable[str]) -> Iterator[Remedy]:
+def _port_probes(nodes: tuple[str, ...], peers: Iterable[str]) -> Iterator[Remedy]:
     commands = []
     for peer in peers:
         host, _, port = peer.rpartition(":")
         if host and port.isdigit():
-            commands.append(reach(host.strip("[]"), port))
+            commands.append(probe_port(host.strip("[]"), port))
     if commands:
         yield Remedy(f"Check that the route port is reachable from {listing(nodes)}", tuple(commands))
 

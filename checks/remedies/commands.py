@@ -76,15 +76,15 @@ def option(name: str, value: str) -> tuple[str, ...]:
     return (f"{name}={value}",) if value.startswith(("-", "@")) else (name, value)
 
 
-def reach(host: str, port: str) -> AnyStep:
+def probe_port(host: str, port: str) -> AnyStep:
     """Return the command that tries a port; a host may begin with ``-`` in a configuration that is wrong."""
     return Inspect(("nc", "-vz", *(("--",) if host.startswith("-") else ()), host, port), is_inside=True)
 
 
-def reach_address(address: str) -> AnyStep:
+def probe_address(address: str) -> AnyStep:
     """Return the command that tries an address, ``HOST:PORT`` or ``[HOST]:PORT``."""
     host, _, port = address.rpartition(":")
-    return reach(host.strip("[]"), port)
+    return probe_port(host.strip("[]"), port)
 
 
 def open_file(path: str, *more: str, change: SettingChange | None = None) -> AnyStep:

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
 
 from ..common.route_targets import address_of, are_connected
 from ..common.wording import DOWN, ISOLATED, listing
-from ..remedies.commands import reach_address, restart
+from ..remedies.commands import probe_address, restart
 
 _MOVING = frozenset({State.CONTRADICTORY, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED})
 
@@ -94,7 +94,7 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=(
                 Remedy(
                     f"Check that {one.name} and {other.name} can connect to each other's route port",
-                    (*_reach(cluster, other, one), *_reach(cluster, one, other)),
+                    (*_port_probes(cluster, other, one), *_port_probes(cluster, one, other)),
                 ),
                 _restart(one),
             ),
@@ -113,8 +113,8 @@ def _isolated(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
             Remedy(
                 f"Check that {node.name} and the other nodes can connect to each other's route port",
                 (
-                    *(command for each in others for command in _reach(cluster, each, node)),
-                    *_reach(cluster, node, others[0]),
+                    *(command for each in others for command in _port_probes(cluster, each, node)),
+                    *_port_probes(cluster, node, others[0]),
                 ),
             ),
             _restart(node),
@@ -135,11 +135,11 @@ def _routes_of(node: Node, wanted: Iterable[Node]) -> Iterator[EvidenceEntry]:
         yield EvidenceEntry(node.name, "ROUTEZ", f"a route to {listing(each.name for each in wanted)}", actual)
 
 
-def _reach(cluster: Cluster, target: Node, source: Node) -> Iterator[AnyStep]:
+def _port_probes(cluster: Cluster, target: Node, source: Node) -> Iterator[AnyStep]:
     """Yield the command that tries the route port of a node from another one, where its address is known."""
     address = address_of(cluster, target.name)
     if address is not None:
-        yield replace(reach_address(address), node=source.name)
+        yield replace(probe_address(address), node=source.name)
 
 
 def _restart(node: Node) -> Remedy:

@@ -41,7 +41,7 @@ from ..common.route_targets import (
     wrong_routes,
 )
 from ..common.wording import DOWN, listing, verb
-from ..remedies.commands import configure, edit, reach_address, restart
+from ..remedies.commands import configure, edit, probe_address, restart
 from ..remedies.starting import bring_up
 
 _UNDECIDED = frozenset({State.INTERRUPTED, State.CONTRADICTORY})
@@ -296,7 +296,7 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
                 EvidenceEntry(name, route.where, "a reachable route port", probe.why) for name, route, probe in routes
             ),
             remedies=(
-                bring_up(cluster, targets) if down else _reach_or_correct(cluster, address, targets, listing_nodes)
+                bring_up(cluster, targets) if down else _probe_or_correct(cluster, address, targets, listing_nodes)
             ),
             severity=Severity.WARNING if all(is_open(cluster, name, route) for name, route, _ in routes) else None,
         )
@@ -358,11 +358,13 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
     )
 
 
-def _reach_or_correct(
+def _probe_or_correct(
     cluster: Cluster, address: str, targets: tuple[str, ...], nodes: tuple[str, ...]
 ) -> tuple[Remedy, ...]:
     """Look whether the port can be reached; where the other nodes have an address that answers, that one is right."""
-    look = Remedy(f"Check from {nodes[0]} whether the port is reachable", on_each(nodes[:1], reach_address(address)))
+    inspection = Remedy(
+        f"Check from {nodes[0]} whether the port is reachable", on_each(nodes[:1], probe_address(address))
+    )
     aims = set(targets) or {
         name for node in map(cluster.node, nodes) if node is not None for name in wrong_routes(cluster, node)[1]
     }
@@ -380,8 +382,8 @@ def _reach_or_correct(
         None,
     )
     if right is None:
-        return (replace(look, title=f"{look.title}. A firewall may block it"),)
-    return (edit("nats.config", nodes, f"replace {address} with {right} in cluster.routes"), look)
+        return (replace(inspection, title=f"{inspection.title}. A firewall may block it"),)
+    return (edit("nats.config", nodes, f"replace {address} with {right} in cluster.routes"), inspection)
 
 
 def _is_overloaded(cluster: Cluster, route: ConfiguredRoute, probe: Missing) -> bool:

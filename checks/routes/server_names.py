@@ -70,7 +70,9 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _is_id(node: Node, name: str) -> bool:
-    return any(isinstance(told, Seen) and told.value.server_id == name for told in (node.server, node.greeting))
+    return any(
+        isinstance(reported, Seen) and reported.value.server_id == name for reported in (node.server, node.greeting)
+    )
 
 
 def _duplicate(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]]) -> Finding:
@@ -97,16 +99,17 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
         for each in nodes
         if (node := cluster.node(each)) is not None and isinstance(node.server, Seen)
     }
-    look = on_each(nodes, ReadLog(grep=("Name:",)))
+    inspection = on_each(nodes, ReadLog(grep=("Name:",)))
     if len({*started.values()}) < len(nodes):
         return Remedy(
-            f"Find out which of {listing(nodes)} had the name {name} first. Set up the other one as a new node", look
+            f"Find out which of {listing(nodes)} had the name {name} first. Set up the other one as a new node",
+            inspection,
         )
     newest = max(started, key=lambda each: started[each])
     return Remedy(
         f"Check whether {newest}, which started last, is a copy of the other node. If so, stop it and set it up as a "
         "new node, with a different server_name and an empty storage/",
-        look,
+        inspection,
     )
 
 

@@ -36,7 +36,7 @@ from ..common.wording import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, listin
 from ..remedies.commands import edit, restart
 from ..remedies.starting import start
 
-_NOT_TOLD = frozenset({301, 302, 303, 307, 308, 401, 403})
+_PROXY_STATUSES = frozenset({301, 302, 303, 307, 308, 401, 403})
 """Answers that stand before the instance and say nothing of it."""
 
 
@@ -90,11 +90,11 @@ def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
         if seen.value.refused:
             yield _refused(node, seen)
             continue
-        untold = [each for each in seen.value.answers if each.status in _NOT_TOLD]
-        for each in untold:
+        intercepted = [each for each in seen.value.answers if each.status in _PROXY_STATUSES]
+        for each in intercepted:
             why = f"{seen.value.address}{each.path} returned {each.status} instead of the state of the instance"
             yield Gap(node.name, Missing(State.UNREADABLE, why, seen.value.address))
-        bad = [each for each in seen.value.answers if not each.ok and each not in untold]
+        bad = [each for each in seen.value.answers if not each.ok and each not in intercepted]
         if bad:
             yield _unhealthy(node, seen, bad)
 
@@ -126,7 +126,7 @@ def _unhealthy(node: Node, seen: Seen[Ui], bad: list[UiAnswer]) -> Finding:
         title = f"{node.name} is degraded: {words or _actual(by_path['health'])}"
     else:
         title = f"{node.name} is not ready for traffic: {words or _actual(bad[0])}"
-    look = Remedy(
+    inspection = Remedy(
         f"Check the health response and the log of {node.name}",
         on_each(
             (node.name,),
@@ -147,9 +147,9 @@ def _unhealthy(node: Node, seen: Seen[Ui], bad: list[UiAnswer]) -> Finding:
         evidence=tuple(
             EvidenceEntry(node.name, f"{seen.value.address}{each.path}", "200", _actual(each)) for each in bad
         ),
-        remedies=(restart((node.name,), "its components then connect again"), look)
+        remedies=(restart((node.name,), "its components then connect again"), inspection)
         if pings
-        else (look, restart((node.name,), "do this if the log shows no other cause")),
+        else (inspection, restart((node.name,), "do this if the log shows no other cause")),
     )
 
 

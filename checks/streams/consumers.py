@@ -104,7 +104,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
                 Remedy(
                     "Find the client that does not acknowledge messages, and restart it. Use credentials of account "
                     f"{account_words(cluster, each.account)}",
-                    (_look(each),),
+                    (_info_command(each),),
                 ),
                 Remedy(
                     "List the connections of the account, with system-account credentials",
@@ -195,7 +195,7 @@ def _unhealthy(cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], wha
                     else "Check whether the consumer has a leader now"
                 )
                 + f", with credentials of account {account_words(cluster, consumer.account)}",
-                (step_down,) if can_step_down else (_look(consumer),),
+                (step_down,) if can_step_down else (_info_command(consumer),),
             ),
         ),
     )
@@ -303,7 +303,7 @@ def messages_redelivered(
                 Remedy(
                     "Check the log of the client, and increase ack_wait if it needs more time for a message. Use "
                     f"credentials of account {account_words(cluster, each.account)}",
-                    (_look(each),),
+                    (_info_command(each),),
                 ),
             ),
         )
@@ -329,7 +329,7 @@ def _position(consumer: Consumer) -> tuple[int, int, float]:
     return consumer.acknowledged, consumer.unacknowledged, consumer.active_at
 
 
-def _look(consumer: Consumer) -> AnyStep:
+def _info_command(consumer: Consumer) -> AnyStep:
     if consumer.stream.startswith(("-", "@")):
         return show("consumer", "report", name=consumer.stream)
     return show("consumer", "info", consumer.stream, name=consumer.name)

@@ -312,7 +312,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     prediction = Prediction(cluster)
     if prediction.is_whole:
         return
-    by_holder = _out_of_reach(cluster, prediction, restart_seconds)
+    by_holder = _unreachable_streams(cluster, prediction, restart_seconds)
     former, deleted = _renamed_servers(cluster, prediction), list[StreamKey]()
     there = {key for node in cluster.nodes for key in held_streams(node)}
     for holders, streams in sorted(by_holder.items()):
@@ -394,7 +394,7 @@ def _start_without(name: str, streams: tuple[StreamKey, ...]) -> Remedy:
     )
 
 
-def _out_of_reach(
+def _unreachable_streams(
     cluster: Cluster, prediction: Prediction, restart_seconds: int
 ) -> dict[tuple[str, ...], list[StreamKey]]:
     """Return the streams whose whole copies are all on nodes that are down or no longer configured, by these nodes."""

@@ -97,7 +97,7 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
     yield from gaps
     nodes = by_server_name(cluster)
     peers = {peer_id(name): node for name, node in nodes.items()}
-    told = {node: reported_accounts(seen) for node, seen in values.items()}
+    reported = {node: reported_accounts(seen) for node, seen in values.items()}
     states, seconds = states_before(cluster), seconds_between(cluster)
     prediction = Prediction(cluster)
     listed = _streams_by_node(values)
@@ -117,11 +117,11 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
                 started = node is not None and is_young(cluster, node.name, _SILENT)
                 if elected or started:
                     fault = None  # its leader leads since a moment, or it is there since one: nothing was heard yet
-            if node is not None and node.name in told and node.name not in stream.listed_by and not young:
-                accounts = told[node.name]
+            if node is not None and node.name in reported and node.name not in stream.listed_by and not young:
+                accounts = reported[node.name]
                 # the answer of its server may have broken off before that account
-                is_told = accounts is None or stream.account in accounts
-                if is_told and (stream.account, stream.name) not in listed(node.name):
+                is_reported = accounts is None or stream.account in accounts
+                if is_reported and (stream.account, stream.name) not in listed(node.name):
                     fault = _Fault("assigned but missing on the server", absent=True)
             if fault is not None:
                 faults[node.name if node is not None else replica.label] = fault
@@ -202,11 +202,11 @@ def _replica_remedies(
     if down:
         return start(down)
     again = resubmit(cluster, stream, "JS003")
-    look = Remedy("Check whether the replica catches up", (show("stream", "info", name=stream.name),))
+    inspection = Remedy("Check whether the replica catches up", (show("stream", "info", name=stream.name),))
     known = [name for name in nodes if cluster.node(name) is not None]
     # its configuration is there already: to reapply it does nothing
     return (
         (again,)
         if absent
-        else (look, *((restart(known, "do this if the replica does not catch up"),) if known else ()))
+        else (inspection, *((restart(known, "do this if the replica does not catch up"),) if known else ()))
     )

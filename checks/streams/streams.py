@@ -187,9 +187,9 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         if stream.state is not None and cluster.observed_at - stream.state.created_at < YOUNG:
             continue  # the directories were listed before it was there
-        looked_at = listed.difference(node for node, accounts in unlisted.items() if stream.account in accounts)
-        expected = _expected_directories(cluster, stream, looked_at)
-        lacking = tuple(sorted((expected & looked_at) - stream.directories))
+        listing_nodes = listed.difference(node for node, accounts in unlisted.items() if stream.account in accounts)
+        expected = _expected_directories(cluster, stream, listing_nodes)
+        lacking = tuple(sorted((expected & listing_nodes) - stream.directories))
         if not lacking:
             continue
         yield Finding(
@@ -212,7 +212,7 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
                     f"{short_key(stream.account)}/streams/{stream.name}/",
                     "present" if node in stream.directories else "missing",
                 )
-                for node in sorted(expected & looked_at)
+                for node in sorted(expected & listing_nodes)
             ),
             remedies=_directory_remedies(cluster, stream, lacking, sum(len(led.get(node, ())) for node in lacking)),
         )
@@ -301,13 +301,13 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
     )
 
 
-def _expected_directories(cluster: Cluster, stream: Stream, looked_at: set[str]) -> set[str]:
+def _expected_directories(cluster: Cluster, stream: Stream, listing_nodes: set[str]) -> set[str]:
     members = set(members_of(cluster, stream) or stream.assigned)
     if members:
         return members
     if stream.config.num_replicas >= cluster.size:
         return {node.name for node in cluster.nodes}
     # which nodes are members is not known: short only if fewer have it than must, among all
-    if len(looked_at) == cluster.size and len(stream.directories) < stream.config.num_replicas:
+    if len(listing_nodes) == cluster.size and len(stream.directories) < stream.config.num_replicas:
         return {node.name for node in cluster.nodes}
     return set()

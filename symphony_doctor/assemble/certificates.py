@@ -79,8 +79,8 @@ def _of_port(node: Node, port: Port, entries: list[PortCertificate], *, tls: boo
         return sorted(seen.values(), key=lambda each: (not each.live, each.where))
     listener = node.server.value.listener(port) if isinstance(node.server, Seen) else None
     if listener is not None and listener.not_after is not None:
-        told = Certificate(subject="", issuer="", names=None, not_before=None, not_after=listener.not_after)
-        return [PortCertificate(port, "VARZ", Seen(told, "VARZ"))]
+        reported = Certificate(subject="", issuer="", names=None, not_before=None, not_after=listener.not_after)
+        return [PortCertificate(port, "VARZ", Seen(reported, "VARZ"))]
     missing = [each for each in entries if isinstance(each.certificate, Missing)]
     if tls is False or any(each.certificate.is_absence for each in missing if isinstance(each.certificate, Missing)):
         return []

@@ -96,7 +96,7 @@ def _found(nodes: tuple[Node, ...]) -> Iterator[_Found]:
 def _streams(nodes: tuple[Node, ...], account_names: dict[str, str]) -> tuple[Stream, ...]:
     server_names = {node.name: node.server_name.value for node in nodes if isinstance(node.server_name, Seen)}
     telling = {node.name for node in nodes if isinstance(node.jetstream, Seen) and node.jetstream.value.enabled}
-    told = {node.name: accounts for node in nodes if (accounts := reported_accounts(node.jetstream)) is not None}
+    reported = {node.name: accounts for node in nodes if (accounts := reported_accounts(node.jetstream)) is not None}
     # most streams are on the same nodes
     sets: dict[tuple[str, ...], frozenset[str]] = {(): frozenset()}
 
@@ -120,7 +120,7 @@ def _streams(nodes: tuple[Node, ...], account_names: dict[str, str]) -> tuple[St
         live = [(names, stream, stream.state) for names, stream in held if stream.state is not None]
         # of its members one at least would list it: it was deleted while the nodes that still hold it were down
         if telling and not live and telling.isdisjoint(directories):
-            silent = len(nodes) - len(telling) + sum(key[0] not in accounts for accounts in told.values())
+            silent = len(nodes) - len(telling) + sum(key[0] not in accounts for accounts in reported.values())
             if silent < first.config.num_replicas:
                 continue
         name = account_names.get(key[0], "")

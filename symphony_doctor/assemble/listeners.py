@@ -76,9 +76,9 @@ def _ui(node: Node) -> Evidence[int]:
 
 
 def _websocket(node: Node) -> Evidence[int]:
-    told = node.server.value.listener(Port.WEBSOCKET) if isinstance(node.server, Seen) else None
-    if told is not None:
-        return Seen(told.number, "VARZ")
+    reported = node.server.value.listener(Port.WEBSOCKET) if isinstance(node.server, Seen) else None
+    if reported is not None:
+        return Seen(reported.number, "VARZ")
     if isinstance(node.nats_config, Seen):
         listen = node.nats_config.value.websocket
         if listen is not None:
@@ -110,7 +110,7 @@ def _lacking(node: Node) -> Missing:
     files = node.nats_config
     if isinstance(files, Missing) and files.state is not State.NOT_ASKED:
         return _as_lack(files)
-    return node.server if isinstance(node.server, Missing) else NOT_TOLD
+    return node.server if isinstance(node.server, Missing) else UNKNOWN_PORT
 
 
 def _as_lack(missing: Missing) -> Missing:
@@ -120,4 +120,4 @@ def _as_lack(missing: Missing) -> Missing:
     return missing
 
 
-NOT_TOLD = Missing.of(Reason.UNKNOWN, detail="the port")
+UNKNOWN_PORT = Missing.of(Reason.UNKNOWN, detail="the port")

@@ -78,8 +78,8 @@ def find_members(
 def _name_by_servers(members: list[NodeDraft]) -> None:
     """Replace the name of a host by that of its server, once it is known. A server without a name reports its id."""
     for at, member in enumerate(members):
-        told = (each.value for each in (member.node.server, member.node.greeting) if isinstance(each, Seen))
-        name = next((each.server_name for each in told if each.server_name != each.server_id), None)
+        reported = (each.value for each in (member.node.server, member.node.greeting) if isinstance(each, Seen))
+        name = next((each.server_name for each in reported if each.server_name != each.server_id), None)
         if (
             member.is_named_by_host
             and name
@@ -178,11 +178,11 @@ def _is_former(address: str, members: Iterable[NodeDraft], routes: RouteMap) -> 
 def is_unplaced(member: NodeDraft, routes: RouteMap) -> bool:
     """Tell whether a node's route address is not known: neither its configuration nor its server told it."""
     node = member.node
-    told = isinstance(node.server, Seen) or (
+    reported = isinstance(node.server, Seen) or (
         isinstance(node.nats_config, Seen)
         and node.nats_config.value.lacking("cluster.listen", "cluster.host", "cluster.port") is None
     )
-    return not routes.leads_to(node.name) and (not told or member.server_name is None)
+    return not routes.leads_to(node.name) and (not reported or member.server_name is None)
 
 
 def _with_silent(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> list[NodeDraft]:

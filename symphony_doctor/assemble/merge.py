@@ -121,16 +121,16 @@ def _merged(
     routes: RouteMap,
     pack: Evidence[tuple[Token, ...]] | None,
     node_data: NodeData,
-    told: Evidence[_Identity],
+    identity: Evidence[_Identity],
 ) -> Node:
     if isinstance(running, Seen) and not running.value.up:
         node = without_server_answers(node, running.value)
-    name = _server_name(node, told)
+    name = _server_name(node, identity)
     return replace(
         node,
         running=running,
         server_name=name,
-        cluster_name=_cluster_name(node, told),
+        cluster_name=_cluster_name(node, identity),
         operator=_operator(node),
         system_account=_system_account(node),
         preload=_preload(node),
@@ -146,15 +146,15 @@ def _merged(
 def _identity(node: Node, probes: Iterable[Evidence[RouteGreeting]]) -> Evidence[_Identity]:
     """Return the names that a server reports of itself, in whichever way it was reached."""
     for each in (node.server, node.greeting, node.ping, *probes):
-        if isinstance(each, Seen) and (told := each.value).server_name:
-            cluster = told.cluster_name if isinstance(told, Server | Ping) else told.cluster
-            return Seen(_Identity(told.server_name, cluster), each.where)
+        if isinstance(each, Seen) and (identity := each.value).server_name:
+            cluster = identity.cluster_name if isinstance(identity, Server | Ping) else identity.cluster
+            return Seen(_Identity(identity.server_name, cluster), each.where)
     return NOT_ASKED
 
 
-def _server_name(node: Node, told: Evidence[_Identity]) -> Evidence[str]:
-    if isinstance(told, Seen):
-        return Seen(told.value.server_name, told.where)
+def _server_name(node: Node, identity: Evidence[_Identity]) -> Evidence[str]:
+    if isinstance(identity, Seen):
+        return Seen(identity.value.server_name, identity.where)
     if isinstance(node.nats_config, Seen) and node.nats_config.value.server_name:
         located = node.nats_config.value.server_name
         return Seen(located.value, located.where)
@@ -163,9 +163,9 @@ def _server_name(node: Node, told: Evidence[_Identity]) -> Evidence[str]:
     return better_reason(node.greeting, missing_from_config(node, "server_name"))
 
 
-def _cluster_name(node: Node, told: Evidence[_Identity]) -> Evidence[str]:
-    if isinstance(told, Seen) and told.value.cluster_name:
-        return Seen(told.value.cluster_name, told.where)
+def _cluster_name(node: Node, identity: Evidence[_Identity]) -> Evidence[str]:
+    if isinstance(identity, Seen) and identity.value.cluster_name:
+        return Seen(identity.value.cluster_name, identity.where)
     config = node.nats_config
     if isinstance(config, Seen) and config.value.cluster and config.value.cluster.name:
         located = config.value.cluster.name

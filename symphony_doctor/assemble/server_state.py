@@ -42,7 +42,7 @@ def unreachable_servers(files: Iterable[NodeFiles], answers: Iterable[ServerAnsw
     every = tuple(answers)
     accounts = {each.server.value.system_account for each in every if isinstance(each.server, Seen)}
     configs = (each.nats_config.value for each in files if isinstance(each.nats_config, Seen))
-    told = {
+    reported = {
         config.server_name.value: config.system_account.value in accounts
         for config in configs
         if config.server_name and config.system_account
@@ -54,7 +54,7 @@ def unreachable_servers(files: Iterable[NodeFiles], answers: Iterable[ServerAnsw
         each.routed_as
         for each in every
         if each.is_silent_on_routes
-        or (each.is_unanswered and told.get(each.routed_as, peer_id(each.routed_as) in peers))
+        or (each.is_unanswered and reported.get(each.routed_as, peer_id(each.routed_as) in peers))
     )
 
 
@@ -92,9 +92,11 @@ def server_state_of(
     hung = any(missing.reason is Reason.NO_RESPONSE for missing in silent)
     if server_name in (answering if silent else routed) and not hung:
         return Seen(Running(up=True, how="another server has a route to it"), "ROUTEZ")
-    untold = [each for each in (node.server, *silent) if isinstance(each, Missing) and each.state is State.INTERRUPTED]
-    if untold:
-        return untold[0]
+    interrupted = [
+        each for each in (node.server, *silent) if isinstance(each, Missing) and each.state is State.INTERRUPTED
+    ]
+    if interrupted:
+        return interrupted[0]
     if (stopped := _without_process(node)) is not None and not hung:
         return stopped
     unresolved = [missing for missing in silent if missing.reason is Reason.UNRESOLVED]

@@ -51,7 +51,7 @@ def node_folders(cluster: Cluster, show: Callable[[str], str] = str) -> dict[str
     return found
 
 
-def _told(evidence: Evidence[T], lines: Callable[[T], Iterator[str]]) -> str:
+def _evidence_text(evidence: Evidence[T], lines: Callable[[T], Iterator[str]]) -> str:
     if isinstance(evidence, Missing):
         return f"({evidence.state}) {evidence.why}\n"
     gap = () if evidence.lacking is None else (f"# incomplete ({evidence.lacking.state}): {evidence.lacking.why}",)
@@ -69,12 +69,12 @@ _Written: TypeAlias = tuple[str, str, str]
 
 def _symphony_config(node: Node) -> _Written:
     found = node.symphony_config
-    return "symphony.config.txt", _told(found, lambda config: _settings(config.settings)), found.where
+    return "symphony.config.txt", _evidence_text(found, lambda config: _settings(config.settings)), found.where
 
 
 def _nats_config(node: Node) -> _Written:
     found = node.nats_config
-    return "nats.config.txt", _told(found, lambda config: _settings(config.settings)), found.where
+    return "nats.config.txt", _evidence_text(found, lambda config: _settings(config.settings)), found.where
 
 
 def _accounts(node: Node) -> _Written:
@@ -100,7 +100,7 @@ def _accounts(node: Node) -> _Written:
             if claims.subject != each.account:
                 yield f"  of {claims.subject}"
 
-    return "accounts.txt", _told(node.account_files, lines), node.account_files.where
+    return "accounts.txt", _evidence_text(node.account_files, lines), node.account_files.where
 
 
 def _claims(claims: Token) -> Iterator[str]:
@@ -134,7 +134,7 @@ def _streams(node: Node) -> _Written:
             yield f"  {each.name}: {each.config.storage}, {each.config.num_replicas} replicas"
             yield from own[id(each.config.settings)]
 
-    return "streams.txt", _told(node.stream_directories, lines), node.stream_directories.where
+    return "streams.txt", _evidence_text(node.stream_directories, lines), node.stream_directories.where
 
 
 def _usual(every: list[tuple[tuple[tuple[str, str], ...], int]]) -> dict[str, str]:
@@ -164,7 +164,7 @@ def _log(node: Node) -> _Written:
                 yield f"  {each.kind} {each.about}: {each.total} times, last {_time(each.last_at)}, {each.where}"
                 yield f"    {each.text}"
 
-    return "log.txt", _told(node.log, lines), node.log.where
+    return "log.txt", _evidence_text(node.log, lines), node.log.where
 
 
 def _figures(node: Node) -> _Written:
@@ -176,7 +176,7 @@ def _figures(node: Node) -> _Written:
         yield f"nats-server {found.version}, {found.server_name} {found.server_id}, start {_time(found.started_at)}"
         yield f"clock {found.clock_offset:+.3f} s, round trip {found.round_trip:.3f} s"
 
-    lines = (_told(node.store, store), _told(node.server, server))
+    lines = (_evidence_text(node.store, store), _evidence_text(node.server, server))
     jetstream = node.jetstream
     memory = (
         f"jetstream: {jetstream.why}\n"

@@ -112,9 +112,9 @@ def _with_reason(state: object, why: str, where: object) -> dict[str, object]:
     for pattern, reason in _REASONS:
         match = pattern.fullmatch(part["rest"] if part else why)
         if match is not None and state == reason.state:
-            told = {name: text for name, text in match.groupdict().items() if text}
-            detail = "during the TLS handshake" if told.pop("tls", "") else ""
-            found = {"state": state, "detail": detail, "where": where, "reason": reason.value} | told
+            groups = {name: text for name, text in match.groupdict().items() if text}
+            detail = "during the TLS handshake" if groups.pop("tls", "") else ""
+            found = {"state": state, "detail": detail, "where": where, "reason": reason.value} | groups
             break
     else:
         return found

@@ -31,7 +31,7 @@ def add_discovered(
     nodes = list(given)
     for option, search in _searches(local=local, docker=docker, kubernetes=kubernetes, offline=offline):
         if not search.found:
-            places = "".join(f"\n  {each}" for each in search.looked)
+            places = "".join(f"\n  {each}" for each in search.searched)
             raise UsageError(
                 f"{option} found no node, that is, no directory with symphony.config or nats.config. Use "
                 f"--node DIR. Searched:{places}"
@@ -44,7 +44,7 @@ def add_discovered(
             if all(node.identity != each.node.identity for node in nodes):
                 click.echo(f"{option}: node {_shown(each.node)}: {each.why}", err=True)
                 nodes.append(_distinct_name(each.node, nodes))
-        for line in search.told:
+        for line in search.notices:
             click.echo(f"{option}: {line}", err=True)
     return tuple(nodes)
 
@@ -55,13 +55,13 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
     The first of these that has any: the current directory, the nodes of this machine, the Compose project here.
     Credentials can come with servers, by a context or by NATS_URL. If these are of another cluster, no node is taken.
     """
-    looked: list[str] = []
+    searched: list[str] = []
     for search in _places(offline=offline):
         if search.found:
             break
-        looked += search.looked
+        searched += search.searched
     else:
-        for place in dict.fromkeys(each for each in looked if each.endswith(DENIED)):
+        for place in dict.fromkeys(each for each in searched if each.endswith(DENIED)):
             click.echo(printable(f"Cannot look for a node in {place}"), err=True)
         return ()
     if wanted.is_any and (servers := log_in(wanted, os.environ, named=False).servers):

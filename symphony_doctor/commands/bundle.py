@@ -123,10 +123,10 @@ def collect(
     if LOGS in excluded and (request.logs or since is not None):
         raise UsageError("--exclude logs cannot be used with --log or --since")
     start = time.time() - since if since is not None else None
-    wish = BundleOptions(size("--max-size", max_size), frozenset(excluded), start, anonymize)
+    options = BundleOptions(size("--max-size", max_size), frozenset(excluded), start, anonymize)
     if output is not None:
         check_writable(output)
-    made = run_interruptible(make_bundle(request, output, wish))
+    made = run_interruptible(make_bundle(request, output, options))
     for line in made_lines(made):
         click.echo(line, err=True)
     click.echo(shell_line("symphony-doctor", "run", "--bundle", str(made.path)))

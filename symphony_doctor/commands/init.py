@@ -43,11 +43,11 @@ def tables(request: Request, cluster: Cluster, environment: Mapping[str, str]) -
 
 def advertised(request: Request, cluster: Cluster) -> tuple[str, ...]:
     """Return the client addresses that servers tell of (INFO connect_urls) and that nobody has asked yet."""
-    told = (
+    urls = (
         url for node in cluster.nodes if isinstance(node.greeting, Seen) for url in node.greeting.value.connect_urls
     )
     asked = {each.text for each in request.servers} | {node.client_url for node in cluster.nodes}
-    return tuple(url for url in dict.fromkeys(told) if url not in asked)
+    return tuple(url for url in dict.fromkeys(urls) if url not in asked)
 
 
 def _directory(given: NodeDirectory, node: Node | None) -> Table:

@@ -73,7 +73,7 @@ def check(*, others: dict[str, bool]) -> None:
 
 
 async def keep_watching(
-    look: Callable[..., Awaitable[Report]],
+    run_checks: Callable[..., Awaitable[Report]],
     request: Request,
     known: Secrets,
     *,
@@ -83,8 +83,8 @@ async def keep_watching(
 ) -> Never:
     """Look every so many seconds until interrupted. A terminal is redrawn; elsewhere each change is a line.
 
-    ``look`` is given the request and the hosts of the nodes. Connections, and what rarely changes, last for all looks.
-    ``save`` writes each report to a file instead.
+    ``run_checks`` is given the request and the hosts of the nodes. Connections, and what rarely changes, last for all
+    looks. ``save`` writes each report to a file instead.
     """
     color = is_colored(color=color)
     before: Report | None = None
@@ -92,7 +92,7 @@ async def keep_watching(
     async with node_hosts(request.directories, request.environment) as hosts, Session() as session:
         while True:
             began, used = time.monotonic(), _processor_seconds()
-            report = await look(replace(request, session=session), hosts=hosts)
+            report = await run_checks(replace(request, session=session), hosts=hosts)
             await session.tidy()
             lines = list(change_lines(before, report))
             changes.extend(lines if before is not None else ())
@@ -218,22 +218,22 @@ def command(
     repair_options = replace(read_repair_options(**repairs, saved=saved), findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
     known, problems, has_failed = new_secrets(), not_loaded(loaded), False
-    looking = partial(diagnose_cluster, checks=rules, known=known, problems=problems)
+    run_checks = partial(diagnose_cluster, checks=rules, known=known, problems=problems)
     if fix:
-        from symphony_doctor.workflows.repair import RepairSetting, look_and_repair
+        from symphony_doctor.workflows.repair import RepairSetting, diagnose_and_repair
 
         setting = RepairSetting(request, loaded.checks, known, providers(checks_directories))
         is_shown = format_ == "terminal" and output is None
         tell = partial(click.echo, err=not say_on_stdout)
         report, has_failed = run_interruptible(
-            look_and_repair(setting, repair_options, rules, problems, wait or 0.0, tell, is_shown=is_shown)
+            diagnose_and_repair(setting, repair_options, rules, problems, wait or 0.0, tell, is_shown=is_shown)
         )
     elif watch:
         verbosity = -1 if quiet else verbose
         save = partial(write, known=known, format_=format_, output=output, verbosity=verbosity) if output else None
-        run_interruptible(keep_watching(looking, request, known, every=every, color=not no_color, save=save))
+        run_interruptible(keep_watching(run_checks, request, known, every=every, color=not no_color, save=save))
     else:
-        report = run_interruptible(looking(request, wait=wait or 0.0, stoppable=True))
+        report = run_interruptible(run_checks(request, wait=wait or 0.0, stoppable=True))
     report = narrow(report, baseline)
     write(report, known, format_=format_, output=output, color=not no_color, verbosity=-1 if quiet else verbose)
     return exit_status(report, Severity[fail_on.upper()], format_, has_failed_repair=has_failed)

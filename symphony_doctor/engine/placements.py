@@ -42,13 +42,13 @@ class _Places:
         self._unlisted = {
             node.name: accounts for node in cluster.nodes if (accounts := unlisted_accounts(node.stream_directories))
         }
-        self._told = {
-            node.name: told for node in cluster.nodes if (told := reported_accounts(node.jetstream)) is not None
+        self._reported_accounts = {
+            node.name: reported for node in cluster.nodes if (reported := reported_accounts(node.jetstream)) is not None
         }
 
     def placement(self, stream: Stream) -> Placement:
-        told = stream.state if stream.by_leader else None
-        copies, elsewhere = (self._by_lists(stream), ()) if told is None else self._by_leader(stream, told)
+        reported = stream.state if stream.by_leader else None
+        copies, elsewhere = (self._by_lists(stream), ()) if reported is None else self._by_leader(stream, reported)
         return Placement(
             stream=stream.name,
             account=stream.account,
@@ -103,10 +103,12 @@ class _Places:
             if self._unlisted
             else ()
         )
-        untold = (
-            tuple(node for node, accounts in self._told.items() if stream.account not in accounts) if self._told else ()
+        unreported = (
+            tuple(node for node, accounts in self._reported_accounts.items() if stream.account not in accounts)
+            if self._reported_accounts
+            else ()
         )
-        lists = (stream.leaders, stream.listed_by, stream.directories, stream.assigned, unseen, untold)
+        lists = (stream.leaders, stream.listed_by, stream.directories, stream.assigned, unseen, unreported)
         alike = (stream.config.num_replicas, stream.config.is_file, *lists)
         if alike not in self._alike:
             self._alike[alike] = self._reached(self._listed(stream, everywhere=everywhere))
@@ -133,8 +135,8 @@ class _Places:
         """Tell whether a node was looked at and has the stream not: its server's list, or its store of files."""
         if isinstance(node.jetstream, Seen) and node.name not in stream.listed_by:
             # of a server whose answer is incomplete only some accounts are known
-            told = self._told.get(node.name)
-            if told is None or stream.account in told:
+            reported = self._reported_accounts.get(node.name)
+            if reported is None or stream.account in reported:
                 return True
         if not stream.config.is_file or node.name in stream.directories:
             return False

@@ -70,8 +70,8 @@ def run(
         attempt_each((partial(_run_one, rule, cluster, thresholds[rule.code]) for rule in rules), deadline),
         strict=True,
     ):
-        told = _Said((), (), said.text, said.seconds) if isinstance(said, Failure) else said
-        outcomes.append(Outcome(rule, _result(rule, told, cluster), told.findings))
+        result = _Said((), (), said.text, said.seconds) if isinstance(said, Failure) else said
+        outcomes.append(Outcome(rule, _result(rule, result, cluster), result.findings))
     return tuple(outcomes)
 
 

@@ -83,7 +83,7 @@ async def plan_join(
     members = _members(files, state, leader, replaced)
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size, inherits = 0, False
-    cluster = await _look(nodes if state.leader else nodes[:1], access, observe)
+    cluster = await _snapshot(nodes if state.leader else nodes[:1], access, observe)
     streams = with_refills(streams, refilled(cluster))
     if state.leader:
         _must_be_healthy(cluster, replaced)
@@ -254,7 +254,7 @@ async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
                 raise InputError(f"{node.name}: {path} does not exist. Install a certificate for this node first")
 
 
-async def _look(nodes: Sequence[PlannedNode], access: JoinAccess, observe: Observe) -> Cluster:
+async def _snapshot(nodes: Sequence[PlannedNode], access: JoinAccess, observe: Observe) -> Cluster:
     """Return a snapshot of the primary's cluster."""
     request = Request(
         directories=tuple(replace(each.shell.place, name=each.name) for each in nodes if each.is_member),

@@ -184,13 +184,13 @@ class _Progress:
         self._total = total
         self._tell = tell
         self._done = 0
-        self._since = self._told = time.monotonic()
+        self._since = self._reported_at = time.monotonic()
 
     def advance(self) -> None:
         """Count one stream."""
         self._done += 1
         now = time.monotonic()
-        if now - self._told >= _REPORT:
-            self._told = now
+        if now - self._reported_at >= _REPORT:
+            self._reported_at = now
             left = (now - self._since) / self._done * (self._total - self._done)
             self._tell(f"{self._done} of {self._total} streams, about {left:.0f} s left")

@@ -32,7 +32,7 @@ from symphony_doctor.join.state import (
 )
 from symphony_doctor.remedies.jetstream_requests import StreamRecord
 
-_LOOKS: Final = 3
+_STOP_ATTEMPTS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""
 
 _SAMPLE: Final = 16
@@ -130,11 +130,11 @@ class Join:
     async def _stop_primary(self) -> None:
         """Stop the primary, and record the streams and consumers that it had at that moment."""
         site, record, primary = self.site, self.record, self.site.primary
-        for left in reversed(range(_LOOKS)):
+        for left in reversed(range(_STOP_ATTEMPTS)):
             if not await site.is_up() and record.digests is None:
                 await site.start((primary,))
             if record.digests is None or await site.is_up():
-                await self._look()
+                await self._record_streams()
             await site.stop((primary,))
             metafiles = await read_metafiles(primary.shell, primary.before.store, is_running=False)
             try:
@@ -149,7 +149,7 @@ class Join:
             else:
                 return
 
-    async def _look(self) -> None:
+    async def _record_streams(self) -> None:
         """Record the streams of the primary, and back up those in memory."""
         site, record, primary = self.site, self.record, self.site.primary
         async with site.system() as system:

@@ -31,7 +31,7 @@ async def serve(root: Path) -> None:
     async def answer(request: Request) -> None:
         state = load_state(root)
         count = len(state.nodes)
-        document = {"nodes": count, "replicas": state.told_replicas or replicas_for(count)}
+        document = {"nodes": count, "replicas": state.reported_replicas or replicas_for(count)}
         await request.respond(json.dumps(document).encode())
 
     async def ignore(_: Exception) -> None:

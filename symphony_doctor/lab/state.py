@@ -44,7 +44,7 @@ class LabState(Struct):
     helpers: list[Process] = field(default_factory=list)
     tls: bool = False
     # What the cluster information service says; None for what is right.
-    told_replicas: int | None = None
+    reported_replicas: int | None = field(default=None, name="told_replicas")  # its key in existing state files
 
     def save(self, root: Path) -> None:
         """Write it to its file."""

@@ -209,13 +209,13 @@ def _block(commands: tuple[Command, ...], *, in_order: bool) -> tuple[str, ...]:
 def _lines(commands: Sequence[Command]) -> Iterator[str]:
     yield from (f"# {each}" for each in cautions(commands))
     heading = ""
-    has_told = False
+    has_credentials_hint = False
     for command in commands:
         if command.comment and command.comment != heading:
             yield f"# {harmless(command.comment)}"
         heading = command.comment
-        if not has_told and command.needs_credentials:
-            has_told = True
+        if not has_credentials_hint and command.needs_credentials:
+            has_credentials_hint = True
             yield EXPORT_CREDENTIALS
         if command.arguments:
             yield explanation(command) or (edit_instruction if command.arguments[0] == EDITOR else command_line)(

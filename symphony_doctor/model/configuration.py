@@ -213,7 +213,7 @@ class NatsConfig(Struct, frozen=True):
     @property
     def unresolved(self) -> Missing:
         """Return the reason that names every unknown setting of the file."""
-        told = sorted(
+        text = sorted(
             {
                 f"{each.source} cannot be read"
                 if each.is_block
@@ -221,4 +221,4 @@ class NatsConfig(Struct, frozen=True):
                 for each in self.unknown
             }
         )
-        return Missing.of(Reason.INCOMPLETE_CONFIG, self.path, ", ".join(told))
+        return Missing.of(Reason.INCOMPLETE_CONFIG, self.path, ", ".join(text))

@@ -149,17 +149,17 @@ def adapted_action(action: Action, failure: type[Exception]) -> Action:
             return steps
         return tuple(structs.replace(each, afterwards=_lines(each.afterwards, action.plan)) for each in steps)
 
-    def with_hands(function: Callable[..., T]) -> Callable[..., T]:
-        return wraps(function)(lambda *given: function(*given[:-1], _Hands(given[-1], failure)))
+    def with_sync_files(function: Callable[..., T]) -> Callable[..., T]:
+        return wraps(function)(lambda *given: function(*given[:-1], _SyncActionIO(given[-1], failure)))
 
     namespace = _namespace(action.apply)
     if "ActionIO" in namespace or not ("Hands" in namespace or declared_version(namespace) == 1):
         return structs.replace(action, plan=plan)
-    undo = with_hands(action.undo) if action.undo is not None else None
-    return structs.replace(action, plan=plan, apply=with_hands(action.apply), undo=undo)
+    undo = with_sync_files(action.undo) if action.undo is not None else None
+    return structs.replace(action, plan=plan, apply=with_sync_files(action.apply), undo=undo)
 
 
-class _Hands:
+class _SyncActionIO:
     """``ActionIO`` with synchronous ``read`` and ``replace``, as in version 1."""
 
     def __init__(self, action_io: ActionIO, failure: type[Exception]) -> None:

@@ -62,8 +62,8 @@ class Missing(Struct, frozen=True, metaclass=Version1Arguments):
     @property
     def why(self) -> str:
         """Return the reason as a sentence, for display only. Code must decide by ``reason`` and ``state``."""
-        told = self.detail if self.reason is None else sentence(self.reason, self.where, self.detail, self.name)
-        return f"{self.part} were read: {told}" if self.part else told
+        text = self.detail if self.reason is None else sentence(self.reason, self.where, self.detail, self.name)
+        return f"{self.part} were read: {text}" if self.part else text
 
     def get(self) -> Never:
         """Raise ``EvidenceMissing``, which makes the engine skip the check."""

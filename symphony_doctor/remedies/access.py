@@ -125,12 +125,12 @@ class RepairAccess(Struct, frozen=True):
 
 
 async def log_in(
-    access: Access, reach: RepairAccess, cluster: Cluster, now: float, lifetime: float = LIFETIME
+    access: Access, repair_access: RepairAccess, cluster: Cluster, now: float, lifetime: float = LIFETIME
 ) -> Credentials:
     """Return the supplied credentials, else a temporary user. Raises ``RepairRefused`` if neither is available."""
-    if access.account in reach.given:
-        return reach.given[access.account]
-    return temporary_user(access, await reach.signer(access.account, cluster), now, lifetime)
+    if access.account in repair_access.given:
+        return repair_access.given[access.account]
+    return temporary_user(access, await repair_access.signer(access.account, cluster), now, lifetime)
 
 
 def missing_credentials(account: str, cluster: Cluster) -> str:

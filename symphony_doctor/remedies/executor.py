@@ -195,15 +195,15 @@ def _of_any_stream(subject: str) -> str:
 
 
 class Executor(Struct, frozen=True):
-    """The executor of a plan, with its dependencies. ``look`` collects fresh evidence and runs every check on it.
+    """The executor of a plan, with its dependencies. ``rediagnose`` collects fresh evidence and runs every check on it.
 
     ``tell`` gets the progress, ``tell_outcome`` each outcome as soon as it is verified.
     """
 
     actions: Mapping[str, Action]
-    reach: RepairAccess
+    repair_access: RepairAccess
     journal: Journal
-    look: Callable[[], Awaitable[Diagnosis]]
+    rediagnose: Callable[[], Awaitable[Diagnosis]]
     tell: Callable[[str], None]
     tell_outcome: Callable[[Outcome], None]
     seconds: float = 5.0
@@ -242,7 +242,7 @@ class Executor(Struct, frozen=True):
             if chosen:
                 # the diagnosis after one batch is reused as the one before the next
                 is_proven = _has_worked(earlier[_kind(chosen[0])])
-                taken, last = await self._take(chosen, last or await self.look(), is_proven=is_proven)
+                taken, last = await self._take(chosen, last or await self.rediagnose(), is_proven=is_proven)
                 outcomes |= taken
             for planned in batch:
                 self.tell_outcome(outcomes[planned.id])
@@ -286,10 +286,10 @@ class Executor(Struct, frozen=True):
         outcomes |= {each.planned.id: each for each in judged}
         self._try_append(
             *(
-                self._entry(each.planned.id, journals.DONE, each.planned.step, each.planned.finding, words=told)
+                self._entry(each.planned.id, journals.DONE, each.planned.step, each.planned.finding, words=text)
                 for each in judged
                 if each.planned.id not in failed and each.verdict is not Verdict.ROLLED_BACK
-                for told in [f"{each.verdict}: {each.words}"]
+                for text in [f"{each.verdict}: {each.words}"]
             )
         )
         return outcomes, after
@@ -349,7 +349,7 @@ class Executor(Struct, frozen=True):
         access = together(Access(each["account"], ledger.subjects(each["stream"])) for each in steps)
         client = await self._log_in(stack, access, cluster, _SCALING_LASTS)
         servers, system = None, system_account(cluster)
-        if system is not None and self.reach.has_key(system, cluster):
+        if system is not None and self.repair_access.has_key(system, cluster):
             user = await self._log_in(stack, Access(system, ledger.SYSTEM_SUBJECTS), cluster, _SCALING_LASTS)
             seconds = max(self.seconds, _ALL_STREAMS)
             servers = ledger.Servers(Connection(user, seconds, seconds), sum(node.is_up for node in cluster.nodes))
@@ -390,7 +390,7 @@ class Executor(Struct, frozen=True):
         try:
             if guard is not None:
                 await guard.record(step["stream"], int(step["replicas"]))
-            words = await self.actions[step.action].apply(step, self._hands(client, planned.id, record))
+            words = await self.actions[step.action].apply(step, self._action_io(client, planned.id, record))
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             words = str(error)
             # a refusal precedes the change, or comes from a file operation that changed nothing
@@ -423,7 +423,7 @@ class Executor(Struct, frozen=True):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {remedy.title}")
         if remedy is None or (remedy.action or PROCEDURE) != planned.step.action:
             return Outcome(planned, Verdict.REFUSED, "the cluster changed since the plan: a different repair is needed")
-        steps = steps_of(remedy, cluster, self.actions, self.reach, self.extra or {})
+        steps = steps_of(remedy, cluster, self.actions, self.repair_access, self.extra or {})
         if isinstance(steps, Refusal):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
         if planned.step not in steps:
@@ -437,9 +437,11 @@ class Executor(Struct, frozen=True):
     ) -> Client | None:
         if access is None:
             return None
-        endpoints = endpoints_of(cluster, self.reach)
-        if self.reach.has_key(access.account, cluster) or not self.reach.can_make_key(access.account, cluster):
-            login = await log_in(access, self.reach, cluster, time.time(), lifetime)
+        endpoints = endpoints_of(cluster, self.repair_access)
+        if self.repair_access.has_key(access.account, cluster) or not self.repair_access.can_make_key(
+            access.account, cluster
+        ):
+            login = await log_in(access, self.repair_access, cluster, time.time(), lifetime)
         else:
             login = await stack.enter_async_context(self.keys.log_in(access, cluster, endpoints, lifetime))
         return await stack.enter_async_context(connect(endpoints, login, self.seconds))
@@ -447,24 +449,24 @@ class Executor(Struct, frozen=True):
     @property
     def keys(self) -> TemporaryKeys:
         """Return the manager of temporary signing keys."""
-        return TemporaryKeys(self.reach, self.journal, self.tell, self.seconds, self.cluster)
+        return TemporaryKeys(self.repair_access, self.journal, self.tell, self.seconds, self.cluster)
 
-    def _hands(self, client: Client | None, number: str, record: Record) -> ActionIO:
+    def _action_io(self, client: Client | None, number: str, record: Record) -> ActionIO:
         """Return the ``ActionIO`` for one step."""
 
         async def diagnose() -> Report:
-            return (await self.look()).report
+            return (await self.rediagnose()).report
 
         return StepIO(
             client,
             record=record,
             copy=self.journal.keep,
-            folders=[*self.reach.directories.values(), self.journal.directory],
+            folders=[*self.repair_access.directories.values(), self.journal.directory],
             mark=number,
             seconds=self.seconds,
-            remote=self.reach.remote.values(),
-            resolvers=self.reach.resolvers,
-            shells=self.reach.shells,
+            remote=self.repair_access.remote.values(),
+            resolvers=self.repair_access.resolvers,
+            shells=self.repair_access.shells,
             diagnose=diagnose,
             join=self.join,
             compose=self.compose,
@@ -481,7 +483,7 @@ class Executor(Struct, frozen=True):
         until = time.monotonic() + (self.settle if settles else 0.0)
         while True:
             began = time.process_time()
-            after = await self.look()
+            after = await self.rediagnose()
             there = {each.id for each in after.report.findings}
             # a finding that an earlier fault explains can appear late; the step did not cause it
             fresh = [
@@ -525,7 +527,7 @@ class Executor(Struct, frozen=True):
                 try:
                     if guard is not None:
                         await guard.record(step["stream"], int(step["had"]))
-                    words = await put_back(step, before.before, self._hands(client, number, record))
+                    words = await put_back(step, before.before, self._action_io(client, number, record))
                 except (RepairRefused, RepairFailed, RepairUncertain) as error:
                     return Undone(entry.step, f"{entry.step} was not undone: {error}", has_failed=True)
             self.journal.append(self._entry(entry.step, journals.UNDONE, step, entry.finding, words=words))
@@ -584,7 +586,7 @@ def step_of(entry: Entry) -> Step:
     return Step(entry.action, tuple(entry.parameters.items()), entry.title, entry.where, (), Risk.SAFE, access)
 
 
-def endpoints_of(cluster: Cluster, reach: RepairAccess) -> list[Endpoint]:
+def endpoints_of(cluster: Cluster, repair_access: RepairAccess) -> list[Endpoint]:
     """Return the client addresses of the servers that are up, with their TLS settings."""
     endpoints = []
     for node in cluster.nodes:
@@ -592,20 +594,22 @@ def endpoints_of(cluster: Cluster, reach: RepairAccess) -> list[Endpoint]:
             greeting = node.greeting.value if isinstance(node.greeting, Seen) else None
             wanted = greeting is not None and greeting.tls_required
             first = greeting is not None and greeting.tls_first
-            url, pod = node.client_url, reach.pods.get(node.name)
-            tls = reach.tls if pod is None else replace(reach.tls, forwarded=frozenset({url}))
+            url, pod = node.client_url, repair_access.pods.get(node.name)
+            tls = repair_access.tls if pod is None else replace(repair_access.tls, forwarded=frozenset({url}))
             endpoints.append(Endpoint(url, tls.context(url) if wanted else None, first, pod))
     return endpoints
 
 
 @asynccontextmanager
-async def locked_for(reach: RepairAccess, journal: Journal, steps: Iterable[PlannedStep]) -> AsyncIterator[None]:
+async def locked_for(
+    repair_access: RepairAccess, journal: Journal, steps: Iterable[PlannedStep]
+) -> AsyncIterator[None]:
     """Hold the lock of the journal and, if steps may change files, those of all node directories."""
     on_files = [planned.step for planned in steps if planned.step.access is None]
     nodes = {dict(step.parameters).get("node") for step in on_files}
-    async with locked_remotely(reach.remote.values() if on_files else ()), AsyncExitStack() as stack:
-        stack.enter_context(locked([journal.directory, *(reach.directories.values() if on_files else ())]))
-        for shell in reach.remote.values():
+    async with locked_remotely(repair_access.remote.values() if on_files else ()), AsyncExitStack() as stack:
+        stack.enter_context(locked([journal.directory, *(repair_access.directories.values() if on_files else ())]))
+        for shell in repair_access.remote.values():
             if shell.name in nodes:
                 await stack.enter_async_context(shell.mounted())
         yield

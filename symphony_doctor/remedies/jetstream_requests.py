@@ -236,20 +236,20 @@ async def ask_jetstream(
             reply = await client.request(f"$JS.API.{subject}", payload, timeout=_ANSWER)
             answer: dict[str, Any] = json.loads(reply.data)
         except nats.errors.NoRespondersError:
-            told = "no server responds"
+            text = "no server responds"
         except (TimeoutError, nats.errors.Error, OSError) as error:
             if not client.is_connected:
                 raise RequestFailed(f"{subject}: the connection was lost") from None
-            told = "no response" if isinstance(error, TimeoutError) else type(error).__name__
+            text = "no response" if isinstance(error, TimeoutError) else type(error).__name__
         else:
             error_ = answer.get("error")
             if error_ is None:
                 return answer
-            told = f"{error_.get('description', 'refused')} ({error_.get('err_code')})"
+            text = f"{error_.get('description', 'refused')} ({error_.get('err_code')})"
             if error_.get("err_code") not in _TRANSIENT:
-                raise RequestFailed(f"{subject}: {told}", error_.get("err_code"))
+                raise RequestFailed(f"{subject}: {text}", error_.get("err_code"))
         if time.monotonic() > until:
-            raise RequestFailed(f"{subject}: {told}")
+            raise RequestFailed(f"{subject}: {text}")
         await asyncio.sleep(_POLL)
 
 

@@ -32,7 +32,7 @@ def make_plan(
     report: Report,
     cluster: Cluster,
     actions: Iterable[Action],
-    reach: RepairAccess,
+    repair_access: RepairAccess,
     *,
     extra: Mapping[str, str] | None = None,
 ) -> Plan:
@@ -61,7 +61,7 @@ def make_plan(
             )
         if remedy is None or remedy.refused_action is not None:
             continue
-        steps = steps_of(remedy, cluster, by_name, reach, extra or {})
+        steps = steps_of(remedy, cluster, by_name, repair_access, extra or {})
         if isinstance(steps, Refusal):
             action = remedy.action or PROCEDURE
             if is_root:
@@ -122,7 +122,11 @@ def proposal(found: ReportedFinding) -> Remedy | None:
 
 
 def steps_of(
-    remedy: Remedy, cluster: Cluster, actions: Mapping[str, Action], reach: RepairAccess, extra: Mapping[str, str]
+    remedy: Remedy,
+    cluster: Cluster,
+    actions: Mapping[str, Action],
+    repair_access: RepairAccess,
+    extra: Mapping[str, str],
 ) -> tuple[Step, ...] | Refusal:
     """Return the steps for a remedy, or the reason why it is refused."""
     action = actions.get(remedy.action or PROCEDURE)
@@ -138,26 +142,26 @@ def steps_of(
     if isinstance(steps, Refusal):
         return steps
     for step in steps:
-        if step.access is not None and not reach.can(step.access.account, cluster):
+        if step.access is not None and not repair_access.can(step.access.account, cluster):
             return Refusal(missing_credentials(step.access.account, cluster))
         involved = (dict(step.parameters).get("node"), dict(remedy.parameters).get("from"))
-        away = [name for name in involved if name is not None and not reach.has_files(name)]
+        away = [name for name in involved if name is not None and not repair_access.has_files(name)]
         if step.access is None and away:
             return Refusal(_not_here(away[0], cluster))
         if step.access is None and (reason := _unchangeable(step, cluster)):
             return Refusal(reason)
         nodes = dict(step.parameters).get("nodes", "")
-        if uncontrolled := [name for name in nodes.split(",") if name and name not in reach.shells]:
-            return Refusal(_not_controlled(uncontrolled, reach))
-    steps = tuple(_with_key(step, reach, cluster) for step in steps)
+        if uncontrolled := [name for name in nodes.split(",") if name and name not in repair_access.shells]:
+            return Refusal(_not_controlled(uncontrolled, repair_access))
+    steps = tuple(_with_key(step, repair_access, cluster) for step in steps)
     judged = [_with_cost(step, prediction, () if remedy.action else remedy.procedure) for step in steps]
     refused = next((each for each in judged if isinstance(each, Refusal)), None)
     return refused or tuple(each for each in judged if isinstance(each, Step))
 
 
-def _with_key(step: Step, reach: RepairAccess, cluster: Cluster) -> Step:
+def _with_key(step: Step, repair_access: RepairAccess, cluster: Cluster) -> Step:
     """Add a note to a step's changes if it needs a temporary signing key."""
-    if step.access is None or reach.has_key(step.access.account, cluster):
+    if step.access is None or repair_access.has_key(step.access.account, cluster):
         return step
     return replace(
         step,
@@ -200,8 +204,8 @@ def _not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
     return renderer.obstacle(remedy.procedure)
 
 
-def _not_controlled(names: list[str], reach: RepairAccess) -> str:
-    if not reach.shells:
+def _not_controlled(names: list[str], repair_access: RepairAccess) -> str:
+    if not repair_access.shells:
         return "the repair stops nodes. Use --restart"
     return f"the directory of {', '.join(sorted(names))} is missing. Use --node"
 

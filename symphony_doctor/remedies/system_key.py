@@ -51,7 +51,7 @@ _SPREADS_WITHIN: Final = 10.0
 class SystemKey(Struct, frozen=True):
     """The JWT of the system account on one ``node``, and the operator's seed that can change it."""
 
-    reach: RepairAccess
+    repair_access: RepairAccess
     cluster: Cluster
     node: Node
     path: str
@@ -73,7 +73,7 @@ class SystemKey(Struct, frozen=True):
     @property
     def endpoints(self) -> list[Endpoint]:
         """Return the servers that are up."""
-        return endpoints_of(self.cluster, self.reach)
+        return endpoints_of(self.cluster, self.repair_access)
 
     def with_key(self) -> SystemKey:
         """Return a copy whose JWT lists the doctor's key. A new salt keeps the users of a removed key invalid."""
@@ -116,8 +116,8 @@ class SystemKey(Struct, frozen=True):
     async def write(self) -> None:
         """Replace the file in the resolver directory. Raises ``RepairRefused`` or ``NodeFailed``."""
         content = self.jwt.text.encode()
-        if self.node.name in self.reach.remote:
-            await self.reach.remote[self.node.name].write(self.path, content, "")
+        if self.node.name in self.repair_access.remote:
+            await self.repair_access.remote[self.node.name].write(self.path, content, "")
         else:
             files.replace(Path(self.path), files.read(Path(self.path)), content, None)
 
@@ -185,10 +185,13 @@ async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: f
     return [each for each in await asyncio.gather(*map(tried, endpoints)) if each is not None]
 
 
-async def find(reach: RepairAccess, cluster: Cluster, seconds: float) -> SystemKey:
+async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float) -> SystemKey:
     """Return the system account's newest JWT with an operator seed, preferably local. Raises ``RepairRefused``."""
     account, trusted = system_account(cluster), trusted_signers(cluster)
-    holders = sorted((node for node, _ in reach.holders(trusted, cluster)), key=lambda each: each.name in reach.remote)
+    holders = sorted(
+        (node for node, _ in repair_access.holders(trusted, cluster)),
+        key=lambda each: each.name in repair_access.remote,
+    )
     if account is None or not holders:
         raise RepairRefused(
             "no symphony.config that was read has a seed of the system account or of the operator. Run this as root "
@@ -199,8 +202,8 @@ async def find(reach: RepairAccess, cluster: Cluster, seconds: float) -> SystemK
     if not isinstance(node.account_files, Seen) or resolver is None or resolver.directory is None:
         raise RepairRefused(f"{node.name} has no resolver directory. `symphony-doctor run` shows the repair")
     path = f"{node.account_files.where}/{account}.jwt"
-    symphony = await reach.symphony_config(node.name) or b""
-    texts = (*await reach.account_files(account, cluster.nodes), symphony)
+    symphony = await repair_access.symphony_config(node.name) or b""
+    texts = (*await repair_access.account_files(account, cluster.nodes), symphony)
     seeds = {key: seed for key, seed in seeds_in(symphony, nkey.Kind.OPERATOR).items() if key in trusted}
     valid = list(trusted_jwts(texts, account, trusted))
     if not valid or not seeds:
@@ -210,5 +213,5 @@ async def find(reach: RepairAccess, cluster: Cluster, seconds: float) -> SystemK
         operator_seed(jwt, seeds, trusted)
     except JwtChangeError as error:
         raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
-    keys = [SystemKey(reach, cluster, node, path, jwt, seed, seconds) for seed in seeds.values()]
+    keys = [SystemKey(repair_access, cluster, node, path, jwt, seed, seconds) for seed in seeds.values()]
     return max(keys, key=lambda each: (each.seed is not None, nkey.public_of_seed(each.operator) == jwt.issuer))

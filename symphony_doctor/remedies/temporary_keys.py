@@ -32,7 +32,7 @@ class TemporaryKeys(Struct, frozen=True):
     ``name`` is the cluster's name in the journal.
     """
 
-    reach: RepairAccess
+    repair_access: RepairAccess
     journal: Journal
     tell: Callable[[str], None]
     seconds: float
@@ -78,8 +78,8 @@ class TemporaryKeys(Struct, frozen=True):
         system = system_account(cluster)
         if (
             system is None
-            or not self.reach.has_key(system, cluster)
-            or not self.reach.holders(trusted_signers(cluster), cluster)
+            or not self.repair_access.has_key(system, cluster)
+            or not self.repair_access.holders(trusted_signers(cluster), cluster)
         ):
             for each in left:
                 self.tell(
@@ -107,15 +107,17 @@ class TemporaryKeys(Struct, frozen=True):
             )
 
     async def _system(self, cluster: Cluster, lifetime: float = LIFETIME) -> Credentials:
-        return await log_in(Access(system_account(cluster) or "", SUBJECTS), self.reach, cluster, time.time(), lifetime)
+        return await log_in(
+            Access(system_account(cluster) or "", SUBJECTS), self.repair_access, cluster, time.time(), lifetime
+        )
 
     async def _logins(
         self, cluster: Cluster, note: Callable[[str, str], None], lifetime: float = LIFETIME
     ) -> AccountLogins:
-        holders = self.reach.holders(trusted_signers(cluster), cluster)
-        texts = [await self.reach.symphony_config(node.name) or b"" for node, _ in holders]
+        holders = self.repair_access.holders(trusted_signers(cluster), cluster)
+        texts = [await self.repair_access.symphony_config(node.name) or b"" for node, _ in holders]
         # a running server reads its file for every request
-        files = partial(self.reach.account_files, nodes=[node for node in cluster.nodes if not node.is_up])
+        files = partial(self.repair_access.account_files, nodes=[node for node in cluster.nodes if not node.is_up])
         return AccountLogins(
             {}, b"\n".join(texts).decode("utf-8", "replace"), makes_keys=True, note=note, lifetime=lifetime, files=files
         )

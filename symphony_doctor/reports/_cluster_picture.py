@@ -37,7 +37,7 @@ _UNSAID: Final = frozenset({RouteState.OPEN, RouteState.DOWN, RouteState.UNKNOWN
 """States of routes that their nodes tell already, or that there is nothing to tell of."""
 
 
-class Reach(Enum):
+class LinkState(Enum):
     """How a node reaches another: how it is drawn, its style, and what it means."""
 
     OPEN = ("━━", "green", "route")
@@ -63,13 +63,13 @@ class Reach(Enum):
         return self.value[2]
 
 
-_REACHES: Final = {
-    RouteState.OPEN: Reach.OPEN,
-    RouteState.LEARNED: Reach.OPEN,
-    RouteState.ONE_WAY: Reach.OPEN,
-    RouteState.BROKEN: Reach.BROKEN,
-    RouteState.DOWN: Reach.DOWN,
-    RouteState.UNKNOWN: Reach.UNKNOWN,
+_LINK_STATES: Final = {
+    RouteState.OPEN: LinkState.OPEN,
+    RouteState.LEARNED: LinkState.OPEN,
+    RouteState.ONE_WAY: LinkState.OPEN,
+    RouteState.BROKEN: LinkState.BROKEN,
+    RouteState.DOWN: LinkState.DOWN,
+    RouteState.UNKNOWN: LinkState.UNKNOWN,
 }
 
 
@@ -79,7 +79,7 @@ class PictureNode(Struct, frozen=True):
     name: str
     state: NodeState
     is_leader: bool
-    reaches: tuple[Reach | None, ...]
+    links: tuple[LinkState | None, ...]
     leads: str
     holds: str
     lacks: str
@@ -92,11 +92,11 @@ class PictureNode(Struct, frozen=True):
     @property
     def reached(self) -> str:
         """Say to how many of the others it has a route, and of how many that is not known."""
-        others = [reach for reach in self.reaches if reach is not None]
-        unknown = others.count(Reach.UNKNOWN)
+        others = [link for link in self.links if link is not None]
+        unknown = others.count(LinkState.UNKNOWN)
         if unknown == len(others):
             return "unknown" if others else "-"
-        there = sum(reach in {Reach.OPEN, Reach.CALLED} for reach in others)
+        there = sum(link in {LinkState.OPEN, LinkState.CALLED} for link in others)
         return f"{there} of {len(others)}{f', {unknown} unknown' if unknown else ''}"
 
 
@@ -105,7 +105,7 @@ class Picture(Struct, frozen=True):
 
     nodes: tuple[PictureNode, ...]
     has_streams: bool
-    legend: tuple[Reach, ...]
+    legend: tuple[LinkState, ...]
     notes: tuple[str, ...]
 
 
@@ -122,7 +122,7 @@ def picture_of(overview: Overview, now: float, *, verbose: bool = False) -> Pict
             name=name,
             state=node.state,
             is_leader=node.is_leader,
-            reaches=tuple(_reach(node, other, routes) for other in overview.nodes),
+            links=tuple(_link_state(node, other, routes) for other in overview.nodes),
             leads=_at_least(_copies(placements, at, {CopyState.LEADER}), is_partial=is_any_unasked),
             # a node that is down has its replicas on disk
             holds=_count(placements, at, _HOLDS | ({CopyState.OFFLINE} if _is_down(node) else frozenset())),
@@ -130,12 +130,12 @@ def picture_of(overview: Overview, now: float, *, verbose: bool = False) -> Pict
         )
         for at, (node, name) in enumerate(zip(overview.nodes, _short_names(overview.nodes), strict=True))
     )
-    shown = {reach for node in nodes for reach in node.reaches}
+    shown = {link for node in nodes for link in node.links}
     most = None if verbose else _MOST_NOTES
     return Picture(
         nodes=nodes,
         has_streams=bool(overview.streams),
-        legend=tuple(reach for reach in Reach if reach in shown and reach is not Reach.OPEN),
+        legend=tuple(link for link in LinkState if link in shown and link is not LinkState.OPEN),
         notes=(
             *_few(list(_node_notes(overview, now)), most, "node"),
             *_few(list(_route_notes(overview)), most, "route"),
@@ -157,15 +157,15 @@ def _short_names(nodes: tuple[NodeView, ...]) -> list[str]:
     return [shorten(name, _LONGEST) for name in (names if fit or len(set(first)) < len(names) else first)]
 
 
-def _reach(node: NodeView, other: NodeView, routes: dict[frozenset[str], RouteView]) -> Reach | None:
+def _link_state(node: NodeView, other: NodeView, routes: dict[frozenset[str], RouteView]) -> LinkState | None:
     if node is other:
         return None
     route = routes.get(frozenset((node.name, other.name)))
     if route is None:
-        return Reach.UNKNOWN
+        return LinkState.UNKNOWN
     if node.name in route.lacking:
-        return Reach.MISSED if route.state is RouteState.ONE_WAY else Reach.CALLED
-    return _REACHES[route.state]
+        return LinkState.MISSED if route.state is RouteState.ONE_WAY else LinkState.CALLED
+    return _LINK_STATES[route.state]
 
 
 def _count(placements: Counter[tuple[Copy, ...]], at: int, states: Collection[CopyState]) -> str:

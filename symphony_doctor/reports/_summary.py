@@ -293,8 +293,8 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
         *(Line(each.label, each.text, each.loud) for each in mute_lines(report)),
         *(Line("Threshold", text) for text in threshold_words(report)),
         *([Line("Access", words)] if (words := access_words(report)) else ()),
-        Line("Read", _looked_at(report)),
-        *_not_looked_at(report),
+        Line("Read", _evidence_summary(report)),
+        *_missing_evidence(report),
         *(Line("Unavailable", one_line(why), loud=True) for why in report.unseen),
         *(Line("Differs", one_line(text), loud=True) for text in report.differences),
         *_by_reason("Skipped", skipped),
@@ -421,17 +421,17 @@ def _skipped_words(report: Report, skipped: tuple[CheckResult, ...]) -> str:
     return f"{count}{', most of them' if len(skipped) > 1 else ''}: {main_reason(needed)}"
 
 
-def _looked_at(report: Report) -> str:
+def _evidence_summary(report: Report) -> str:
     others = dict.fromkeys(source for node in report.nodes for source in node.sources if source not in _SOURCES)
     outcomes = ", ".join(
         f"{count} {word}" for word, status in _OUTCOMES.items() if (count := len(report.results_of(status)))
     )
     rules = plural(len(report.results), "check")
-    looked = _sources(report, (*_SOURCES, *others), given=True)
-    return f"{looked or 'nothing'}; {rules}{f': {outcomes}' if outcomes else ''}"
+    read_from = _sources(report, (*_SOURCES, *others), given=True)
+    return f"{read_from or 'nothing'}; {rules}{f': {outcomes}' if outcomes else ''}"
 
 
-def _not_looked_at(report: Report) -> list[Line]:
+def _missing_evidence(report: Report) -> list[Line]:
     lacking = _sources(report, tuple(_SOURCES), given=False)
     return [Line("Not read", lacking)] if lacking else []
 

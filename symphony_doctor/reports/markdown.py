@@ -87,9 +87,9 @@ def _coverage(report: Report) -> str:
     by_sources: dict[str, list[str]] = {}
     for node in report.nodes:
         by_sources.setdefault(", ".join(node.sources) or "nothing", []).append(node.name)
-    looked = "; ".join(f"{sources} of {listing(names)}" for sources, names in by_sources.items()) or "nothing"
+    read_from = "; ".join(f"{sources} of {listing(names)}" for sources, names in by_sources.items()) or "nothing"
     undecided = [result.code for result in report.results_of(Status.SKIPPED) if result.unproven]
-    return f"read: {looked}" + (f"; skipped: {listing(undecided)}" if undecided else "")
+    return f"read: {read_from}" + (f"; skipped: {listing(undecided)}" if undecided else "")
 
 
 def _root(found: ReportedFinding) -> Iterator[str]:

@@ -112,8 +112,8 @@ class Assignments:
             for replica in node.jetstream.value.meta.replicas
             if replica.has_name and peer in {replica.peer, peer_id(replica.name)}
         )
-        told = next(replicas, None)
-        return told.name if told is not None else name_of_peer(peer, self._by_server_name) or peer
+        named = next(replicas, None)
+        return named.name if named is not None else name_of_peer(peer, self._by_server_name) or peer
 
     def peer(self, name: str) -> str:
         """Return the peer id of a node or a former peer. Any other name is treated as a peer id."""

@@ -235,11 +235,11 @@ class Secrets:
     def _mask_in_urls(self, text: str) -> str:
         # all at once: a log may hold a hundred thousand, and hardly ever a secret in one
         plain = "\n".join(map(unquoted, dict.fromkeys(_ESCAPED.findall(text))))
-        if not self._told_in(plain) and not any(in_url("", plain)):
+        if not self._leaks_in(plain) and not any(in_url("", plain)):
             return text
         return _ESCAPED.sub(self._unless_in_url, text)
 
-    def _told_in(self, plain: str) -> tuple[Leak, ...]:
+    def _leaks_in(self, plain: str) -> tuple[Leak, ...]:
         return self.leaks(f"{plain} {plain.replace('+', ' ')}" if "+" in plain else plain)
 
     def _unless_in_url(self, match: re.Match[str]) -> str:
@@ -247,7 +247,7 @@ class Secrets:
         word = match[0]
         plain = unquoted(word)
         if plain != word:
-            for leak in self._told_in(plain):
+            for leak in self._leaks_in(plain):
                 return leak.fingerprint
             for _, secret in in_url(word, plain):
                 return self.fingerprint(secret)

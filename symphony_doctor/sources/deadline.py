@@ -63,8 +63,8 @@ def _codes(error: BaseException) -> set[int]:
 def _detail(error: BaseException) -> str:
     codes = set() if isinstance(error, ssl.SSLError) else _codes(error)
     # asyncio puts the address into the text of the error; its number tells what happened
-    told = os.strerror(min(codes)) if codes else getattr(error, "strerror", None)
-    return str(told or type(error).__name__).lower()
+    text = os.strerror(min(codes)) if codes else getattr(error, "strerror", None)
+    return str(text or type(error).__name__).lower()
 
 
 _NUMBERS: Final = lazy_pattern(r"\[Errno (\d+)\]")

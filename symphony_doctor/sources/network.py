@@ -215,13 +215,13 @@ class _Network:
             each and verified(each) for each in signers.users(LIFETIME * (8 if request.is_gentle else 1))
         )
         query = ServerQuery(
-            self._finder, self._files, self._outside, self._tls, self._reading, request.seconds, self._told
+            self._finder, self._files, self._outside, self._tls, self._reading, request.seconds, self._on_answers
         )
         self.found += await query.run(
             Users(tuple(map(verified, given)), system, symphony, tuple(map(verified, owners)))
         )
 
-    def _told(self, answers: ServerAnswers) -> None:
+    def _on_answers(self, answers: ServerAnswers) -> None:
         """Go on with what a server says of itself: routes that no file named, a WebSocket port with TLS."""
         if isinstance(answers.server, Seen):
             for url in answers.server.value.cluster_routes:

@@ -88,8 +88,8 @@ def ui_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Addres
     here = "127.0.0.1" if hosts and hosts <= LOOPBACK_HOSTS else None
     found = []
     for each in every:
-        is_told = isinstance(each.nats_config, Seen) or len(every) == 1
-        host = _client_host(each, every, outside) if is_told else here
+        is_host_known = isinstance(each.nats_config, Seen) or len(every) == 1
+        host = _client_host(each, every, outside) if is_host_known else here
         if isinstance(each.symphony_config, Seen):
             place = outside.place(each.directory, host, each.symphony_config.value.ui_port or DEFAULT_UI_PORT)
             if place is not None:

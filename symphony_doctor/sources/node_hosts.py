@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from symphony_doctor.sources.remote.session import RemoteSession
 
 
-_LOOKS: Final = 100
+_RUNS_PER_CACHE: Final = 100
 """Looks after which decoders begin anew, so that they do not keep for ever what was deleted since."""
 
 
@@ -45,7 +45,7 @@ class NodeHosts:
         self._pods: dict[str, PodFiles] = {}
         self._debug_pods: dict[str, DebugPod] = {}
         self._ended: list[RemoteFiles] = []
-        self._looks = 0
+        self._runs = 0
         self._readers: tuple[TokenReader, StreamConfigReader] | None = None
 
     def files(self, node: NodeDirectory) -> FileSystem:
@@ -110,9 +110,9 @@ class NodeHosts:
 
     def readers(self, fingerprint: Callable[[str], str]) -> tuple[TokenReader, StreamConfigReader]:
         """Return the decoders for the next look: they keep the JWTs and configurations of the looks before."""
-        if self._readers is None or self._looks % _LOOKS == 0:
+        if self._readers is None or self._runs % _RUNS_PER_CACHE == 0:
             self._readers = TokenReader(), StreamConfigReader(fingerprint)
-        self._looks += 1
+        self._runs += 1
         return self._readers
 
     def forget(self) -> None:

@@ -123,7 +123,7 @@ class Containers:
             return (replace(restart_pod(pod)[0], withheld=why),)
         return restart_pod(pod)
 
-    def reach(self, name: str | None, paths: Iterable[str]) -> tuple[Command, ...]:
+    def open_volumes(self, name: str | None, paths: Iterable[str]) -> tuple[Command, ...]:
         """Return the commands that give access to the volumes of a pod that keeps failing, if a path is on one."""
         if (
             name is None
@@ -145,7 +145,7 @@ class Containers:
 
         ``mv`` copies files out of a volume, and then deletes them there.
         """
-        commands, pod = self.reach(name, paths), self._pods.get(name)
+        commands, pod = self.open_volumes(name, paths), self._pods.get(name)
         outside = [each for each in paths if pod is not None and not _is_on_volume(pod, each)]
         if pod is not None and outside and (len(outside) < len(paths) or name in self._stopped):
             loss = f"{outside[0]} in {pod.name} is not on a persistent volume, so files there would be lost"

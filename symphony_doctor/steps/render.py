@@ -285,7 +285,7 @@ class _Pass:
         node, change = self._renderer.cluster.node(step.node or ""), step.change
         if node is not None and change is not None and change.key:
             change = located(change, node, self._renderer.cluster)
-        yield from self._containers.reach(step.node, files)
+        yield from self._containers.open_volumes(step.node, files)
         yield Command((EDITOR, *files), change=change)
         # the block must end with the editor
         yield from (Command(each, only_reads=True) for each in self._containers.editors(step.node, files))
@@ -294,7 +294,7 @@ class _Pass:
         words = self._words(step.node, step.arguments)
         paths = [word for word, each in zip(words, step.arguments, strict=True) if isinstance(each, NodePath | Aside)]
         if not step.only_reads:
-            yield from self._containers.reach(step.node, paths)
+            yield from self._containers.open_volumes(step.node, paths)
         command = Command((*(("sudo",) if step.as_root else ()), *words), input=step.input, pipe=step.pipe)
         yield self._inside(step.node, command, words) if step.is_inside or paths else command
 

@@ -69,8 +69,8 @@ def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> tuple[
     """Return the report on a cluster by all rules, and that report as `run` writes it: as JSON and as text."""
     loaded = load_rules((), judging)
     # mutes are for who sees them every day: support is told of everything
-    told = replace(judging, mutes=())
-    report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=told)
+    published = replace(judging, mutes=())
+    report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=published)
     report, _ = known.clean_value(report)
     return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=1)
 
@@ -223,7 +223,7 @@ class WrittenBundle(Struct, frozen=True):
     lacking: tuple[str, ...] = ()
 
 
-async def make_bundle(request: Request, output: Path | None, wish: BundleOptions) -> WrittenBundle:
+async def make_bundle(request: Request, output: Path | None, options: BundleOptions) -> WrittenBundle:
     """Write a bundle. Raises ``InputError`` where it cannot be written.
 
     A secret that is still in a file is masked there; a file in which that cannot be is left out.
@@ -234,28 +234,28 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
         known = remember(Secrets(key))
         answers = Answers(known.fingerprint)
         register(request, known)
-        snapshot = await gather(_with(request, wish, answers, logs), known, hosts)
+        snapshot = await gather(_with(request, options, answers, logs), known, hosts)
     host = socket.gethostname()
     names: Pseudonyms | None = None
-    if wish.anonymize:
+    if options.anonymize:
         from symphony_doctor.bundles.pseudonyms import Pseudonyms
 
         names = Pseudonyms(key, snapshot, host, *remote_names(request))
     show = names.name if names is not None else str
-    told = names.of(snapshot) if names is not None else snapshot
+    published = names.of(snapshot) if names is not None else snapshot
     cluster = cluster_of(snapshot)
-    shown = cluster_of(told) if names is not None else cluster
+    shown = cluster_of(published) if names is not None else cluster
     report, as_json, as_text = render_reports(shown, request.judging, known)
     # before the reports are searched: logs can contain secrets that were unknown so far
-    texts = [*readable_texts(cluster, answers, logs, wish.since, known, shown, names)]
-    needed, omitted_snapshot = clean([BundleFile(SNAPSHOT, to_json(Snapshot, told))], known)
+    texts = [*readable_texts(cluster, answers, logs, options.since, known, shown, names)]
+    needed, omitted_snapshot = clean([BundleFile(SNAPSHOT, to_json(Snapshot, published))], known)
     texts, omitted_texts = clean(texts, known)
     findings, omitted_findings = clean([as_json], known)
     pages, omitted_pages = clean([as_text, _report_file(REPORT_HTML, "html", report)], known)
     needed, wanted = [*needed, *findings], [*pages, *texts]
     needed.append(mask_report((*needed, *wanted), lambda mark: str(known.kind_of(mark) or "secret of a different run")))
     unmaskable = (*omitted_snapshot, *omitted_findings, *omitted_pages, *omitted_texts)
-    files, too_large = fit(needed, wanted, wish.limit)
+    files, too_large = fit(needed, wanted, options.limit)
     manifest = Manifest(
         kind=KIND,
         schema=SCHEMA,
@@ -265,7 +265,7 @@ async def make_bundle(request: Request, output: Path | None, wish: BundleOptions
         fingerprints=key_name(key),
         nodes=tuple(node.name for node in shown.nodes),
         files=(),
-        left_out=(*too_large, *unmaskable, *_unasked(wish, answers)),
+        left_out=(*too_large, *unmaskable, *_unasked(options, answers)),
         directories=tuple(map(show, _places(request))),
     )
     path = output if output is not None else Path(file_name(show(host), snapshot.observed_at))
@@ -290,13 +290,13 @@ def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:
         yield f"Missing: the state of the servers, which only the system account sees. {how}"
 
 
-def _with(request: Request, wish: BundleOptions, answers: Answers, logs: dict[Log, LogFiles]) -> Request:
+def _with(request: Request, options: BundleOptions, answers: Answers, logs: dict[Log, LogFiles]) -> Request:
     return replace(
         request,
         keep_log=logs.__setitem__,
-        record=None if ANSWERS in wish.left_out else answers,
-        read_logs=LOGS not in wish.left_out,
-        logs_since=wish.since,
+        record=None if ANSWERS in options.left_out else answers,
+        read_logs=LOGS not in options.left_out,
+        logs_since=options.since,
     )
 
 
@@ -304,7 +304,7 @@ def _places(request: Request) -> Iterator[str]:
     return (each.identity for each in request.directories)
 
 
-def _unasked(wish: BundleOptions, answers: Answers) -> Iterator[Omitted]:
-    yield from (Omitted(part, 0, f"--exclude {part}") for part in sorted(wish.left_out))
+def _unasked(options: BundleOptions, answers: Answers) -> Iterator[Omitted]:
+    yield from (Omitted(part, 0, f"--exclude {part}") for part in sorted(options.left_out))
     if answers.dropped:
         yield Omitted(f"{answers.dropped} server responses", 0, "the total is too large")

@@ -38,7 +38,7 @@ from symphony_doctor.workflows.check_selection import load_rules
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.repair import cluster_title
-from symphony_doctor.workflows.repair_access import reach_of, shells_of
+from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
 from symphony_doctor.workflows.restart import caught_up
 
 _STARTS_WITHIN: Final = 180.0
@@ -63,11 +63,11 @@ class SignerSearch(Struct, frozen=True):
     async def signer(self) -> Signer | None:
         """Return a seed whose users the servers accept; ``None`` after a dry run. Raises ``NoCredentials``."""
         cluster = await observe(self.request, self.known)
-        reach, account = reach_of(self.request, self.options, cluster), system_account(cluster) or ""
+        repair_access, account = repair_access_of(self.request, self.options, cluster), system_account(cluster) or ""
         try:
-            seed = await self._working_seed(reach, cluster, account)
+            seed = await self._working_seed(repair_access, cluster, account)
             if seed is None:
-                seed = await self._add_key(await system_key.find(reach, cluster, self.request.seconds))
+                seed = await self._add_key(await system_key.find(repair_access, cluster, self.request.seconds))
             elif self.options.dry_run:
                 self.tell("symphony.config has a seed for the system account. The cluster needs no change.")
                 return None
@@ -75,13 +75,13 @@ class SignerSearch(Struct, frozen=True):
             raise NoCredentials(f"cannot make credentials: {error}") from None
         return Signer(account, seed, "") if seed is not None else None
 
-    async def _working_seed(self, reach: RepairAccess, cluster: Cluster, account: str) -> str | None:
+    async def _working_seed(self, repair_access: RepairAccess, cluster: Cluster, account: str) -> str | None:
         """Return a seed that needs no change. While no server is up, nothing can be tried."""
         try:
-            seed = await reach.signer(account, cluster)
+            seed = await repair_access.signer(account, cluster)
         except RepairRefused:
             return None
-        every = endpoints_of(cluster, reach)
+        every = endpoints_of(cluster, repair_access)
         user = temporary_user(Access(account, (USER_INFO,)), seed, time.time())
         accepted = await system_key.accepting(every, user, self.request.seconds)
         if len(accepted) == len(every):
@@ -104,7 +104,7 @@ class SignerSearch(Struct, frozen=True):
         if not self.agrees("Apply this plan?"):
             raise NoCredentials("nothing was changed")
         self.journal.prepare()
-        with locked([self.journal.directory, *key.reach.directories.values()]):
+        with locked([self.journal.directory, *key.repair_access.directories.values()]):
             entry = self._entry(key)
             self.journal.append(replace(entry, before={"issued_at": found.jwt.issued_at, "jwt": key.path}))
             try:
@@ -120,8 +120,8 @@ class SignerSearch(Struct, frozen=True):
             words = f"{plural(len(key.endpoints), 'server')} accepted the key"
             self.journal.append(replace(entry, at=journals.now(), phase=journals.DONE, words=words))
         self.tell(f"{words}. To remove it: symphony-doctor fix undo {entry.step}")
-        look = partial(diagnose_with_snapshot, self.request, load_rules(()).checks, self.known)
-        if shell is not None and not await caught_up(look, shell.name):
+        rediagnose = partial(diagnose_with_snapshot, self.request, load_rules(()).checks, self.known)
+        if shell is not None and not await caught_up(rediagnose, shell.name):
             self.tell(f"{shell.name} is not healthy after its restart. Run `symphony-doctor run`")
         return key.seed
 

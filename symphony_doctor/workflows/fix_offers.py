@@ -20,7 +20,7 @@ from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.repair_access import reach_of
+from symphony_doctor.workflows.repair_access import repair_access_of
 from symphony_doctor.workflows.restart import restarts_of
 
 _ALIKE: Final = 3
@@ -76,13 +76,17 @@ class _Offers:
     def __init__(self, cluster: Cluster, request: Request, services: Mapping[str, str]) -> None:
         self._cluster, self._request = cluster, request
         self._actions = load_actions([BUILT_IN_ACTIONS]).actions
-        reach = reach_of(request, RepairOptions(credentials=request.repair_credentials, restart=True), cluster)
+        repair_access = repair_access_of(
+            request, RepairOptions(credentials=request.repair_credentials, restart=True), cluster
+        )
         # without a known service, `fix` would restart the Symphony of this machine for a copy of another node
         self._controlled = {
-            node.name for node in cluster.nodes if node.name in reach.remote or services.get(node.directory or "")
+            node.name
+            for node in cluster.nodes
+            if node.name in repair_access.remote or services.get(node.directory or "")
         }
-        shells = {name: each for name, each in reach.shells.items() if name in self._controlled}
-        self._reach = replace(reach, shells=shells)
+        shells = {name: each for name, each in repair_access.shells.items() if name in self._controlled}
+        self._repair_access = replace(repair_access, shells=shells)
 
     def flags(self, remedy: Remedy, found: ReportedFinding) -> tuple[str, ...] | None:
         """Return the options with which `fix` applies a remedy of a finding; ``None`` if it would not."""
@@ -93,8 +97,8 @@ class _Offers:
             is_possible = nodes and nodes <= self._controlled and may_restart and found.severity > Severity.INFO
             return ("--restart",) if is_possible and not _needs_person(remedy) else None
         for keys in ((), ("--temporary-keys",)) if remedy.refused_action is None else ():
-            reach = replace(self._reach, makes_keys=bool(keys))
-            steps = steps_of(remedy, self._cluster, self._actions, reach, {})
+            repair_access = replace(self._repair_access, makes_keys=bool(keys))
+            steps = steps_of(remedy, self._cluster, self._actions, repair_access, {})
             if isinstance(steps, Refusal):
                 continue
             if not steps or lack_of_room(steps, self._cluster, self._actions):

@@ -192,7 +192,7 @@ async def _planned_again(request: JoinRequest, record: JoinRecord) -> tuple[Plan
     return plan_nodes(files, members=frozenset(record.members), former=frozenset(record.replaced))
 
 
-def _look(request: JoinRequest, site: Site) -> Request:
+def _diagnosis_request(request: JoinRequest, site: Site) -> Request:
     return Request(
         directories=tuple(replace(each.shell.place, name=each.name) for each in site.nodes),
         servers=tuple(server_address(f"nats://{each.client}", "--creds") for each in site.nodes),
@@ -204,12 +204,12 @@ def _look(request: JoinRequest, site: Site) -> Request:
 
 
 def _observer(request: JoinRequest, known: Secrets) -> Callable[[Site], Awaitable[Cluster]]:
-    return lambda site: observe(_look(request, site), known)
+    return lambda site: observe(_diagnosis_request(request, site), known)
 
 
 def _room(request: JoinRequest, site: Site, known: Secrets) -> ReadRoom:
     async def read() -> Room:
-        return Room.of_cluster(await observe(_look(request, site), known))
+        return Room.of_cluster(await observe(_diagnosis_request(request, site), known))
 
     return read
 
@@ -231,7 +231,7 @@ async def _carry_out(request: JoinRequest, site: Site, known: Secrets) -> int:
     _must_have_all(site, "join")
     for line in _summary(site):
         site.tell(line)
-    status = await _diagnose(_look(request, site), known, site.tell, is_whole=not work.replication.limited)
+    status = await _diagnose(_diagnosis_request(request, site), known, site.tell, is_whole=not work.replication.limited)
     return max(status, bool(work.replication.limited))
 
 
@@ -285,13 +285,13 @@ def _summary(site: Site) -> Iterable[str]:
         )
 
 
-async def _diagnose(look: Request, known: Secrets, tell: Tell, *, is_whole: bool) -> int:
+async def _diagnose(request: Request, known: Secrets, tell: Tell, *, is_whole: bool) -> int:
     """Report what the rules still find, as soon as nothing changes by itself any more."""
     loop = asyncio.get_running_loop()
     # replicas that were left out do not come by themselves
     until = loop.time() + (_HEALTHY_WITHIN if is_whole else 0)
     while True:
-        report = diagnose(load_rules(()).checks, await observe(look, known))
+        report = diagnose(load_rules(()).checks, await observe(request, known))
         found = [each for each in report.findings if each.severity >= Severity.ERROR]
         if not found or loop.time() > until:
             break
@@ -351,7 +351,7 @@ async def _undo(
     if record.phase not in REVERSIBLE:
         question = f"Move all streams to {first.name}, stop the other nodes, and restore the old configuration?"
     if record.phase not in REVERSIBLE:
-        record.refilled = refilled(await observe(_look(request, site), known))
+        record.refilled = refilled(await observe(_diagnosis_request(request, site), known))
     losses = await losses_of_undo(site) if is_instance and record.phase is not Phase.WITHDRAWN else []
     for line in loss_lines(losses):
         tell(line)

@@ -14,7 +14,7 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import reach_of, system_user, with_working_directory
+from symphony_doctor.workflows.repair_access import repair_access_of, system_user, with_working_directory
 
 
 class Survey(Struct, frozen=True):
@@ -44,11 +44,11 @@ async def survey(shells: Sequence[NodeShell], tls: Tls, known: Secrets, seconds:
         place = shell.place if node is None else with_working_directory(shell.place, node)
         found.append((replace(shell, place=place), request, cluster, node))
     _, request, cluster, primary = found[0]
-    reach = reach_of(request, RepairOptions(), cluster)
+    repair_access = repair_access_of(request, RepairOptions(), cluster)
     system: Credentials | str
     try:
-        system = await system_user(reach, cluster)
+        system = await system_user(repair_access, cluster)
     except RepairRefused as error:
         system = str(error)
     is_up = primary is not None and primary.has_process
-    return Survey(tuple(each for each, *_ in found), system, reach.tls, is_up)
+    return Survey(tuple(each for each, *_ in found), system, repair_access.tls, is_up)

@@ -58,7 +58,7 @@ from symphony_doctor.workflows.check_selection import load_rules, providers
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge, surroundings_of
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
-from symphony_doctor.workflows.repair_access import reach_of, shells_of, system_user
+from symphony_doctor.workflows.repair_access import repair_access_of, shells_of, system_user
 from symphony_doctor.workflows.restart import planned_restarts, restart_nodes
 
 
@@ -99,7 +99,7 @@ def open_journal(directory: Path, known: Secrets) -> Journal:
 def executor_of(
     setting: RepairSetting,
     repair_options: RepairOptions,
-    reach: RepairAccess,
+    repair_access: RepairAccess,
     actions: dict[str, Action],
     journal: Journal,
     notify: Callable[[str], None],
@@ -108,8 +108,8 @@ def executor_of(
 ) -> Executor:
     """Return what carries out a plan; it looks with every rule, whatever was selected."""
 
-    async def look_again() -> Diagnosis:
-        report, cluster = await _look(setting, setting.rules)
+    async def rediagnose() -> Diagnosis:
+        report, cluster = await _rediagnose(setting, setting.rules)
         return Diagnosis(cluster, report)
 
     def say(text: str) -> None:
@@ -118,8 +118,10 @@ def executor_of(
     async def join_nodes(shells: Sequence[NodeShell]) -> str:
         # the identities differ, and the cluster gets that of the first node
         alone = replace(cluster, nodes=tuple(each for each in cluster.nodes if each.name == shells[0].name))
-        system = setting.request.credentials or await system_user(reach, alone)
-        access = JoinAccess(system, reach.given, reach.tls, reach.makes_keys, setting.request.seconds)
+        system = setting.request.credentials or await system_user(repair_access, alone)
+        access = JoinAccess(
+            system, repair_access.given, repair_access.tls, repair_access.makes_keys, setting.request.seconds
+        )
         folder = journal.directory
         mark = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
         primary, *others = shells
@@ -140,9 +142,9 @@ def executor_of(
 
     return Executor(
         actions=actions,
-        reach=reach,
+        repair_access=repair_access,
         journal=journal,
-        look=look_again,
+        rediagnose=rediagnose,
         tell=lambda text: print_message(one_line(text), setting.known, notify),
         tell_outcome=tell_outcome,
         seconds=setting.request.seconds,
@@ -188,7 +190,7 @@ _ROUNDS = 4
 """Diagnoses that are followed by repairs: a repaired cause can uncover another one."""
 
 
-async def look_and_repair(
+async def diagnose_and_repair(
     setting: RepairSetting,
     repair_options: RepairOptions,
     rules: Iterable[Check],
@@ -215,10 +217,12 @@ async def look_and_repair(
     known = {found.id for found in report.findings}
     was_restarted = False
     tried: set[tuple[str, str]] = set()
-    in_vain: set[tuple[str, str]] = set()
-    told: set[str] = set()
+    failed_restarts: set[tuple[str, str]] = set()
+    shown_plans: set[str] = set()
     for _ in range(_ROUNDS if restarts else 1):
-        fresh = await repair(setting, repair_options, Diagnosis(cluster, report), notify, tried=tried, told=told)
+        fresh = await repair(
+            setting, repair_options, Diagnosis(cluster, report), notify, tried=tried, shown_plans=shown_plans
+        )
         outcomes = (*outcomes, *fresh)
         restarted = frozenset[str]()
         # a restart can make a replica that lacks messages the leader
@@ -226,14 +230,14 @@ async def look_and_repair(
         if restarts and not has_differences:
             # without a repair the last look still holds, but a restart depends on more than the selected checks
             seen = (
-                await _look(setting, setting.rules)
+                await _rediagnose(setting, setting.rules)
                 if fresh
                 else (judge(setting.request, setting.rules, cluster), cluster)
             )
-            restarted = await _restart(setting, repair_options, fresh, seen, notify, in_vain, chosen)
+            restarted = await _restart(setting, repair_options, fresh, seen, notify, failed_restarts, chosen)
         has_restarted = bool(restarted)
         was_restarted |= has_restarted
-        in_vain |= {(found.id, name) for found in report.roots for name in restarted}
+        failed_restarts |= {(found.id, name) for found in report.roots for name in restarted}
         # what failed while a node was away may work now
         tried |= {
             (each.planned.finding, each.planned.step.action)
@@ -256,21 +260,26 @@ async def _remove_left_keys(
     setting: RepairSetting, repair_options: RepairOptions, cluster: Cluster, notify: Callable[[str], None]
 ) -> None:
     """Remove the temporary signing keys that an interrupted repair has left in accounts."""
-    reach, journal = reach_of(setting.request, repair_options, cluster), journal_of(repair_options, setting)
+    repair_access, journal = (
+        repair_access_of(setting.request, repair_options, cluster),
+        journal_of(repair_options, setting),
+    )
 
     def tell(text: str) -> None:
         print_message(one_line(text), setting.known, notify)
 
-    keys = TemporaryKeys(reach, journal, tell, setting.request.seconds, cluster_title(cluster))
+    keys = TemporaryKeys(repair_access, journal, tell, setting.request.seconds, cluster_title(cluster))
     if keys.left(cluster):
         with locked([journal.directory]):
             try:
-                await keys.remove_left(cluster, endpoints_of(cluster, reach))
+                await keys.remove_left(cluster, endpoints_of(cluster, repair_access))
             except RepairRefused as error:
                 tell(f"temporary signing keys of an interrupted repair were not removed: {error}")
 
 
-async def _look(setting: RepairSetting, rules: Iterable[Check], problems: Iterable[str] = ()) -> tuple[Report, Cluster]:
+async def _rediagnose(
+    setting: RepairSetting, rules: Iterable[Check], problems: Iterable[str] = ()
+) -> tuple[Report, Cluster]:
     """Diagnose again, at the present addresses of containers."""
     request = setting.request
     if any(each.container is not None or isinstance(each.host, ContainerHost) for each in request.directories):
@@ -286,7 +295,7 @@ async def _settled(
     until = time.monotonic() + SETTLE
     while True:
         began = time.process_time()
-        left, cluster = await _look(setting, rules, problems)
+        left, cluster = await _rediagnose(setting, rules, problems)
         # what only shows while servers follow a change is not what is left
         fresh = [found for found in left.findings if found.id not in known and found.severity >= Severity.ERROR]
         # while an election is under way some checks cannot tell
@@ -301,20 +310,20 @@ async def _restart(
     outcomes: tuple[Outcome, ...],
     seen: tuple[Report, Cluster],
     notify: Callable[[str], None],
-    in_vain: Collection[tuple[str, str]],
+    failed_restarts: Collection[tuple[str, str]],
     chosen: Iterable[Check],
 ) -> frozenset[str]:
-    async def look() -> tuple[Report, Cluster]:
-        return await _look(setting, setting.rules)
+    async def rediagnose() -> tuple[Report, Cluster]:
+        return await _rediagnose(setting, setting.rules)
 
     return await restart_nodes(
         shells_of(setting.request, repair_options, seen[1]),
         outcomes,
         seen,
-        look,
+        rediagnose,
         lambda question: repair_options.yes or (sys.stdin.isatty() and confirm(question)),
         lambda text: print_message(text, setting.known, notify),
-        in_vain,
+        failed_restarts,
         {each.code for each in setting.rules} - {each.code for each in chosen} | repair_options.others(seen[0]),
     )
 
@@ -335,25 +344,25 @@ async def repair(
     notify: Callable[[str], None],
     progress: Callable[[str], None] = print_to_stderr,
     tried: Collection[tuple[str, str]] = (),
-    told: set[str] | None = None,
+    shown_plans: set[str] | None = None,
 ) -> tuple[Outcome, ...]:
     """Plan from a look, show, ask, and carry out what was agreed to.
 
-    ``tried`` are findings with the actions that were planned for them before, ``told`` what was said already of plans
-    without a step.
+    ``tried`` are findings with the actions that were planned for them before, ``shown_plans`` what was said already of
+    plans without a step.
     """
     actions = all_actions(setting.providers, notify)
-    reach = reach_of(setting.request, repair_options, seen.cluster)
-    plan = _plan(repair_options, seen, actions, reach)
+    repair_access = repair_access_of(setting.request, repair_options, seen.cluster)
+    plan = _plan(repair_options, seen, actions, repair_access)
     if tried:
         steps = tuple(each for each in plan.steps if (each.finding, each.step.action) not in tried)
         plan = replace(plan, steps=steps)
     commands_of = _printer(seen.cluster, setting.request)
     shown = plan_text(plan, restarts=repair_options.restart, render=commands_of)
-    if plan.steps or told is None or shown not in told:
+    if plan.steps or shown_plans is None or shown not in shown_plans:
         print_message(shown, setting.known, notify)
-    if told is not None:
-        told.add(shown)
+    if shown_plans is not None:
+        shown_plans.add(shown)
     if repair_options.dry_run and repair_options.restart:
         restarts = planned_restarts(
             shells_of(setting.request, repair_options, seen.cluster), plan.steps, (seen.report, seen.cluster)
@@ -364,9 +373,9 @@ async def repair(
         return ()
     journal = journal_of(repair_options, setting)
     journal.prepare()
-    async with locked_for(reach, journal, plan.steps):
+    async with locked_for(repair_access, journal, plan.steps):
         executor = executor_of(
-            setting, repair_options, reach, actions, journal, progress, seen.cluster,
+            setting, repair_options, repair_access, actions, journal, progress, seen.cluster,
             lambda outcome: print_message(outcome_text(outcome), setting.known, notify),
         )  # fmt: skip
         outcomes = await executor.carry_out(plan, agreed)
@@ -395,14 +404,18 @@ def _in_turn(steps: Sequence[AnyStep]) -> Iterator[AnyStep]:
         yield step
 
 
-def _plan(repair_options: RepairOptions, seen: Diagnosis, actions: dict[str, Action], reach: RepairAccess) -> Plan:
+def _plan(
+    repair_options: RepairOptions, seen: Diagnosis, actions: dict[str, Action], repair_access: RepairAccess
+) -> Plan:
     report, further = seen.report, tuple[DeclinedStep, ...]()
     if repair_options.saved is not None:
         report, further = limit_to_saved(report, read_saved(repair_options.saved))
     others = repair_options.others(report)
     report = replace(report, findings=tuple(each for each in report.findings if each.id not in others))
     name = secrets.token_hex(3)
-    plan = make_plan(name, report, seen.cluster, actions.values(), reach, extra=extra_parameters(repair_options))
+    plan = make_plan(
+        name, report, seen.cluster, actions.values(), repair_access, extra=extra_parameters(repair_options)
+    )
     return replace(plan, declined=(*plan.declined, *further))
 
 
@@ -412,7 +425,7 @@ async def _remove_system_key(
     request = with_absolute_paths(request)
     cluster = await observe(request, known)
     try:
-        key = await system_key.find(reach_of(request, repair_options, cluster), cluster, request.seconds)
+        key = await system_key.find(repair_access_of(request, repair_options, cluster), cluster, request.seconds)
         with locked([journal.directory]):
             return await key.remove(past.last, journal)
     except (RepairRefused, RepairFailed) as error:
@@ -484,15 +497,15 @@ async def _undo_group(
         # files are put back by the journal alone: no server is asked
         request, cluster = Request(), Cluster(0.0, "", ())
         shells = {each.place: shell_of(each.place, each, environment, "") for each in remote}
-        reach = RepairAccess({}, {str(folder): folder for folder in folders}, remote=shells)
+        repair_access = RepairAccess({}, {str(folder): folder for folder in folders}, remote=shells)
     else:
         request = request_of()
         cluster = await observe(request, known)
-        reach = reach_of(request, repair_options, cluster)
+        repair_access = repair_access_of(request, repair_options, cluster)
     setting = RepairSetting(request, load_rules((), request.judging).checks, known, providers(()))
     if cluster.nodes:
         await _remove_left_keys(setting, repair_options, cluster, print_to_stderr)
-    executor = executor_of(setting, repair_options, reach, actions, journal, print_to_stderr, cluster)
-    async with locked_remotely(reach.remote.values() if remote else ()):
+    executor = executor_of(setting, repair_options, repair_access, actions, journal, print_to_stderr, cluster)
+    async with locked_remotely(repair_access.remote.values() if remote else ()):
         with locked([journal.directory, *folders]):
             return await executor.undo(entries, cluster)

@@ -27,7 +27,7 @@ _JOIN_LASTS: Final = 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires, and a join can copy stores for hours."""
 
 
-def reach_of(request: Request, repair_options: RepairOptions, cluster: Cluster) -> RepairAccess:
+def repair_access_of(request: Request, repair_options: RepairOptions, cluster: Cluster) -> RepairAccess:
     """Return the accounts that were given credentials for, and the nodes whose files can be changed."""
     given = [*repair_options.credentials, *filter(None, (request.credentials, *request.further_credentials))]
     directories: dict[str, Path] = {}
@@ -90,7 +90,7 @@ def with_working_directory(place: NodeDirectory, node: Node) -> NodeDirectory:
     return replace(place, working_directory=Path(working)) if working else place
 
 
-async def system_user(reach: RepairAccess, cluster: Cluster) -> Credentials:
+async def system_user(repair_access: RepairAccess, cluster: Cluster) -> Credentials:
     """Return a user of the system account for a join: the given one, else a new one. Raises ``RepairRefused``."""
     access = Access(system_account(cluster) or "", REPAIR_SUBJECTS)
-    return await log_in(access, reach, cluster, time.time(), _JOIN_LASTS)
+    return await log_in(access, repair_access, cluster, time.time(), _JOIN_LASTS)

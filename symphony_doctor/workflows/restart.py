@@ -24,7 +24,7 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.workflows.second_sample import sampled_again
 
-Look = Callable[[], Awaitable[tuple[Report, Cluster]]]
+Diagnoser = Callable[[], Awaitable[tuple[Report, Cluster]]]
 Tell = Callable[[str], None]
 
 _WITHIN: Final = 180.0
@@ -42,20 +42,20 @@ _ELECTIONS: Final = frozenset({Reason.STREAM_LEADER_CHANGED, Reason.META_LEADER_
 def due(
     report: Report,
     outcomes: Iterable[Outcome],
-    in_vain: Collection[tuple[str, str]] = (),
+    failed_restarts: Collection[tuple[str, str]] = (),
     ignored: Collection[str] = (),
 ) -> dict[str, Operation]:
     """Return the nodes that a start or restart repairs, those to be started first.
 
     These are the nodes of root findings whose first remedy is nothing else, and of files that a repair has written.
-    ``in_vain`` are findings that a restart of a node did not repair. The checks and findings in ``ignored``
+    ``failed_restarts`` are findings that a restart of a node did not repair. The checks and findings in ``ignored``
     cause no restart.
     """
     found: dict[str, Operation] = {}
     for item in report.roots:
         if item.severity > Severity.INFO and item.finding.remedies and not {item.code, item.id} & {*ignored}:
             services = restarts_of(item.finding.remedies[0].procedure)
-            found = {name: each for name, each in services.items() if (item.id, name) not in in_vain} | found
+            found = {name: each for name, each in services.items() if (item.id, name) not in failed_restarts} | found
     for outcome in outcomes:
         # the finding is gone where only the file shows it: the server runs with the former one all the same
         if outcome.planned.step.waits and outcome.verdict in {Verdict.WRITTEN, Verdict.FIXED}:
@@ -87,14 +87,14 @@ def obstacle(gate: Gate, name: str, operation: Operation) -> str:
 
 
 async def _gate(
-    look: Look, seen: tuple[Report, Cluster], name: str, operation: Operation
+    rediagnose: Diagnoser, seen: tuple[Report, Cluster], name: str, operation: Operation
 ) -> tuple[Report, Cluster, str]:
     """Return the newest diagnosis and the obstacle, after waiting for elections and for replicas that catch up."""
     report, cluster = seen
 
     async def observe() -> Cluster:
         nonlocal report
-        report, found = await look()
+        report, found = await rediagnose()
         return found
 
     start = time.monotonic()
@@ -130,10 +130,10 @@ async def restart_nodes(
     shells: Mapping[str, NodeShell],
     outcomes: tuple[Outcome, ...],
     seen: tuple[Report, Cluster],
-    look: Look,
+    rediagnose: Diagnoser,
     agree: Callable[[str], bool],
     tell: Tell,
-    in_vain: Collection[tuple[str, str]] = (),
+    failed_restarts: Collection[tuple[str, str]] = (),
     ignored: Collection[str] = (),
 ) -> frozenset[str]:
     """Start or restart the nodes that need it, and return them.
@@ -142,7 +142,7 @@ async def restart_nodes(
     ``shells`` are the nodes whose services can be controlled from here, ``seen`` the cluster after the repairs.
     """
     report, cluster = seen
-    wanted = due(report, outcomes, in_vain, ignored)
+    wanted = due(report, outcomes, failed_restarts, ignored)
     reachable = [name for name in wanted if name in shells]
     if missing := [name for name in wanted if name not in shells]:
         is_unknown = any(node.directory is None for node in cluster.nodes if node.name in missing)
@@ -152,11 +152,13 @@ async def restart_nodes(
     done: set[str] = set()
     restarted: set[str] = set()
     while left := {
-        name: each for name, each in due(report, outcomes, in_vain, ignored).items() if name in shells.keys() - done
+        name: each
+        for name, each in due(report, outcomes, failed_restarts, ignored).items()
+        if name in shells.keys() - done
     }:
         name, operation = next(iter(left.items()))
         done.add(name)
-        report, cluster, why = await _gate(look, (report, cluster), name, operation)
+        report, cluster, why = await _gate(rediagnose, (report, cluster), name, operation)
         if why:
             tell(f"{name} was not restarted: {why}")
             continue
@@ -169,7 +171,7 @@ async def restart_nodes(
         except NodeFailed as error:
             tell(str(error))
             return frozenset(restarted)
-        report, cluster = await _healthy_again(look, name, before)
+        report, cluster = await _healthy_again(rediagnose, name, before)
         if not _is_up(cluster, name) or (before is not None and set(_unhealthy(report)) - set(before)):
             tell(f"{name} is not healthy {_WITHIN:g} s after its start. The other nodes were not restarted")
             return frozenset(restarted)
@@ -195,11 +197,11 @@ def _concerns(report: Report, name: str) -> bool:
     return any(name in nodes for nodes in _unhealthy(report).values())
 
 
-async def caught_up(look: Look, name: str) -> bool:
+async def caught_up(rediagnose: Diagnoser, name: str) -> bool:
     """Wait until a node that was restarted is healthy, for some minutes at most; tell whether it is."""
     start = time.monotonic()
     while True:
-        report, cluster = await look()
+        report, cluster = await rediagnose()
         is_electing = report.is_unproven and time.monotonic() < start + ELECTION
         if _is_up(cluster, name) and not _concerns(report, name) and not is_electing:
             return True
@@ -213,7 +215,9 @@ def _is_up(cluster: Cluster, name: str) -> bool:
     return node is not None and node.is_up
 
 
-async def _healthy_again(look: Look, name: str, before: dict[str, tuple[str, ...]] | None) -> tuple[Report, Cluster]:
+async def _healthy_again(
+    rediagnose: Diagnoser, name: str, before: dict[str, tuple[str, ...]] | None
+) -> tuple[Report, Cluster]:
     """Diagnose until the node is up and nothing is wrong with it or worse than before, or time is over.
 
     Without ``before`` it is enough that the node is up.
@@ -222,7 +226,7 @@ async def _healthy_again(look: Look, name: str, before: dict[str, tuple[str, ...
     until = start + _WITHIN
     while True:
         await asyncio.sleep(1)
-        report, cluster = await look()
+        report, cluster = await rediagnose()
         if report.is_unproven and time.monotonic() < start + ELECTION:
             continue
         if before is None:

@@ -146,7 +146,7 @@ class Killer:
         return int(self._process.stdout.readline())
 
 
-def told(journal: Path) -> str:
+def journal_text(journal: Path) -> str:
     """Return what ``fix log`` says, without starting it."""
     past = history(Journal(journal, lambda _: ()).entries())
     return "\n".join(f"{each.last.step}  {each.state}" for each in past)

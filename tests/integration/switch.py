@@ -59,13 +59,13 @@ class Switch:
         by_file = {port.fileno(): place for place, port in enumerate(self.ports)}
         for file in (0, *by_file):
             poll.register(file, select.POLLIN)
-        told = b""
+        output = b""
         while True:
             for file, _ in poll.poll(self._pause()):
                 if file != 0:
                     self._receive(by_file[file])
                 elif data := os.read(0, _MOST):
-                    *lines, told = (told + data).split(b"\n")
+                    *lines, output = (output + data).split(b"\n")
                     for line in lines:
                         self._obey(json.loads(line))
                 else:

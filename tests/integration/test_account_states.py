@@ -63,9 +63,9 @@ def test_ac007_fault_all_connections_taken(start: Callable[..., Lab]) -> None:
 
     asyncio.run(allow(lab, "alice", conn=2))
     for mode in ("both", "nats"):
-        told = asyncio.run(report(mode))
-        assert roots(told) == [("AC007", ["node1", "node2"])]
-        assert "has 2 of 2 allowed client connections" in told["findings"][0]["title"]
+        reported = asyncio.run(report(mode))
+        assert roots(reported) == [("AC007", ["node1", "node2"])]
+        assert "has 2 of 2 allowed client connections" in reported["findings"][0]["title"]
     asyncio.run(allow(lab, "alice", conn=20))
     assert roots(asyncio.run(report("both"))) == []
 
@@ -114,9 +114,9 @@ def test_sv006_fault_max_connections(start: Callable[..., Lab]) -> None:
             return (await asyncio.to_thread(Doctor(lab).run, mode))[1]
 
     for mode in ("both", "nats"):
-        told = asyncio.run(report(mode))
-        assert ("SV006", ["node2"]) in roots(told)
-        titles = {each["code"]: each["title"] for each in told["findings"]}
+        reported = asyncio.run(report(mode))
+        assert ("SV006", ["node2"]) in roots(reported)
+        titles = {each["code"]: each["title"] for each in reported["findings"]}
         assert titles["SV006"] == "node2 has 6 of 6 allowed client connections"
 
 
@@ -135,13 +135,13 @@ def test_sv006_fault_requests_dropped(start: Callable[..., Lab]) -> None:
             await client.flush()
 
     deadline = time.monotonic() + 60
-    told: dict[str, Any] = {"findings": []}
-    while not told["findings"]:
+    reported: dict[str, Any] = {"findings": []}
+    while not reported["findings"]:
         assert time.monotonic() < deadline
         asyncio.run(ask())
-        told = Doctor(lab).run("both")[1]
-    assert {code for code, _ in roots(told)} == {"SV006"}
-    assert all(each["title"].endswith(" drops requests to the JetStream API") for each in told["findings"])
+        reported = Doctor(lab).run("both")[1]
+    assert {code for code, _ in roots(reported)} == {"SV006"}
+    assert all(each["title"].endswith(" drops requests to the JetStream API") for each in reported["findings"])
 
 
 @pytest.mark.skipif(shutil.which("prlimit") is None, reason="needs prlimit")

@@ -91,9 +91,9 @@ def test_qu002_fault_what_answers_is_no_server(case: str, lab: Lab) -> None:
         done = run(lab, *credentials)
     assert done.status == 1
     assert roots(done) == [("QU002", ["node2"])]
-    told = json.dumps(done.findings("QU002")[0]["evidence"])
-    assert f"127.0.0.1:{port}" in told
-    assert words in told
+    texts = json.dumps(done.findings("QU002")[0]["evidence"])
+    assert f"127.0.0.1:{port}" in texts
+    assert words in texts
     assert done.check("JS001")["status"] == "passed"
 
 

@@ -296,13 +296,13 @@ def test_the_command_that_is_printed_can_be_pasted(origin: Path, tmp_path: Path)
 
 
 @pytest.mark.parametrize(
-    ("asked", "told"),
+    ("asked", "texts"),
     [
         (["--server", "nats://127.0.0.1:1"], ["Unavailable: 127.0.0.1:1: info: 127.0.0.1:1 refuses connections"]),
         (["--node", "."], []),
     ],
 )
-def test_who_collects_nothing_is_told_before_the_bundle(asked: list[str], told: list[str], tmp_path: Path) -> None:
+def test_who_collects_nothing_is_told_before_the_bundle(asked: list[str], texts: list[str], tmp_path: Path) -> None:
     done = subprocess.run(
         [PROGRAM, "bundle", "collect", *asked, "--samples", "1", "--output", "b.tar.gz"],
         cwd=tmp_path,
@@ -312,7 +312,7 @@ def test_who_collects_nothing_is_told_before_the_bundle(asked: list[str], told: 
         check=True,
     )
     *lacking, written = done.stderr.splitlines()
-    assert lacking == [*told, "Read: nothing"]
+    assert lacking == [*texts, "Read: nothing"]
     assert written.startswith("Created b.tar.gz")
 
 

@@ -112,7 +112,7 @@ def test_bash_itself_completes_a_name(nodes: Path) -> None:
         '_symphony_doctor_completion symphony-doctor; echo "${COMPREPLY[@]}"'
     )
     path = f"{PROGRAM.parent}{os.pathsep}{os.environ['PATH']}"
-    told = subprocess.run(
+    output = subprocess.run(
         [bash],
         input=script,
         env={**os.environ, "PATH": path},
@@ -122,4 +122,4 @@ def test_bash_itself_completes_a_name(nodes: Path) -> None:
         check=True,
     )
 
-    assert told.stdout.split() == ["n3"]
+    assert output.stdout.split() == ["n3"]

@@ -116,8 +116,8 @@ def test_without_a_usable_program_files_are_read(
     project = tmp_path / "project"
     shutil.copytree(PROJECTS / "nested-include", project)
     whole = find_docker(Path("/"), project, "", {}, docker)
-    assert (len(whole.found), whole.told) == (2, [])
+    assert (len(whole.found), whole.notices) == (2, [])
     (project / "stacks/monitoring/compose.yml").unlink()
     partly = find_docker(Path("/"), project, "", {}, docker)
     assert len(partly.found) == 2
-    assert partly.told == [f"files that {project}/compose.yaml includes or extends were not read ({words})"]
+    assert partly.notices == [f"files that {project}/compose.yaml includes or extends were not read ({words})"]

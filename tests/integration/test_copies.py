@@ -73,9 +73,9 @@ async def counts(lab: Lab, stream: str) -> dict[str, int]:
     }
 
 
-def eventually(look: Callable[[], _Found], what: str, seconds: float = 90) -> _Found:
+def eventually(probe: Callable[[], _Found], what: str, seconds: float = 90) -> _Found:
     deadline = time.monotonic() + seconds
-    while not (found := look()):
+    while not (found := probe()):
         assert time.monotonic() < deadline, what
         time.sleep(0.5)
     return found

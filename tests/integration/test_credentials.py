@@ -317,8 +317,8 @@ def test_a_context_that_names_credentials_by_nsc(lab: Lab, tmp_path: Path) -> No
     """The credentials are where `nsc generate profile` says; a context that nsc does not know is named."""
     tool = tmp_path / "bin" / "nsc"
     tool.parent.mkdir()
-    told = json.dumps({"user_creds": str(lab.system_credentials), "operator": {"service": lab.urls()}})
-    tool.write_text(f"#!/bin/sh\n[ \"$3\" = nsc://symphony/SYS/admin ] && echo '{told}'\n")
+    texts = json.dumps({"user_creds": str(lab.system_credentials), "operator": {"service": lab.urls()}})
+    tool.write_text(f"#!/bin/sh\n[ \"$3\" = nsc://symphony/SYS/admin ] && echo '{texts}'\n")
     tool.chmod(0o700)
     path = f"{tool.parent}:{os.environ['PATH']}"
     folder = context(tmp_path, "here", nsc="nsc://symphony/SYS/admin")

@@ -61,7 +61,7 @@ def server(node: Path, program: str) -> Iterator[int]:
         process.wait()
 
 
-def look(origin: Path) -> Done:
+def run_doctor(origin: Path) -> Done:
     nodes = [part for name in ("node1", "node2", "node3") for part in ("--node", str(origin / name))]
     return doctor("run", *nodes, "--offline", "--format", "json")
 
@@ -70,7 +70,7 @@ def look(origin: Path) -> Done:
 def test_sv007_fault_and_sv007_near_miss_disk_stalled(program: str, origin: Path) -> None:
     """A thread of one server sleeps for seconds as if it waited for a disk; the near miss sleeps and wakes up."""
     with server(origin / "node2", program) as pid:
-        done = look(origin)
+        done = run_doctor(origin)
     if program == AWAKE:
         assert done.check("SV007")["status"] == "passed"
         return
@@ -81,7 +81,7 @@ def test_sv007_fault_and_sv007_near_miss_disk_stalled(program: str, origin: Path
 
 def test_sv007_absent_where_no_server_runs(origin: Path) -> None:
     """Directories of servers that do not run tell nothing about disks."""
-    check = look(origin).check("SV007")
+    check = run_doctor(origin).check("SV007")
     assert (check["status"], check["reason"]) == (
         "skipped",
         "no server of the cluster runs where the doctor reads files",
@@ -147,19 +147,19 @@ def test_sv007_fault_on_a_slow_disk_of_another_host(slow_disk: SlowDisk, origin:
     shutil.copytree(origin / "node2", node)
     with host(tmp_path / "sshd") as remote, server(node, WRITES) as pid:
 
-        def look_there() -> Done:
+        def run_there() -> Done:
             nodes = [
                 part for each in (node, origin / "node1", origin / "node3") for part in ("--node", remote.url(each))
             ]
             options = ("--offline", "--timeout", "30s", "--format", "json")
             return doctor("run", *nodes, *options, environment=remote.environment)
 
-        assert look_there().check("SV007")["status"] == "passed"
+        assert run_there().check("SV007")["status"] == "passed"
         (slow_disk.group / "cgroup.procs").write_text(str(pid))
         slow_disk.limit(500)
         try:
             wait_for_long_write(pid)
-            done = look_there()
+            done = run_there()
         finally:
             slow_disk.limit(0)
     assert done.findings("SV007"), done.check("SV007")
@@ -182,18 +182,18 @@ def test_sv007_fault_on_a_disk_that_delays_each_write(slow_disk: SlowDisk, origi
     group.mkdir()
     nodes = [part for each in (node, origin / "node1", origin / "node3") for part in ("--node", str(each))]
 
-    def look_there() -> Done:
+    def run_there() -> Done:
         return doctor("run", *nodes, "--offline", "--format", "json")
 
     try:
         with server(node, SMALL_WRITES) as pid:
             for each in (slow_disk.group, group):
                 (each / "cgroup.procs").write_text(str(pid))
-            assert look_there().check("SV007")["status"] == "passed"
+            assert run_there().check("SV007")["status"] == "passed"
             slow_disk.limit_writes(4)
             try:
                 wait_for_pressure(group, 35)
-                done = look_there()
+                done = run_there()
             finally:
                 slow_disk.limit_writes(0)
     finally:

@@ -29,7 +29,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import reach_of
+from symphony_doctor.workflows.repair_access import repair_access_of
 
 from .conftest import PROGRAM
 from .fixing import Repairer, snapshot, stream_config, update_stream
@@ -103,7 +103,9 @@ def test_a_made_user_can_do_nothing_but_what_its_step_needs(start: Callable[...,
 
     async def use() -> None:
         cluster = await observe(request, new_secrets())
-        login = await log_in(Access(key, (allowed,)), reach_of(request, RepairOptions(), cluster), cluster, time.time())
+        login = await log_in(
+            Access(key, (allowed,)), repair_access_of(request, RepairOptions(), cluster), cluster, time.time()
+        )
         assert login.made is not None
         async with connect(endpoints_of(cluster, RepairAccess({}, {})), login, 5.0) as client:
             answer = await client.request(allowed, b"", timeout=5)

@@ -16,7 +16,7 @@ from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress
 
 from .conftest import PROGRAM
-from .fixing import Killer, told
+from .fixing import Killer, journal_text
 
 IDENTITY = create_identity()
 NODES = tuple(NodeAddress(f"node{at}", 4220 + at, 9220 + at, 6220 + at, 8080 + at) for at in (1, 2, 3))
@@ -67,7 +67,7 @@ def test_killed_at_any_step_of_replacing_a_file(tmp_path: Path) -> None:
             now = path.read_bytes()
             assert now in {old, new}, f"killed before step {at}"
             assert path.stat().st_mode == mode
-            log = told(journal)
+            log = journal_text(journal)
             if "interrupted" in log:
                 assert f"{path} is the complete {'old' if now == old else 'new'} file" in log
             elif now == new:
@@ -195,7 +195,7 @@ def test_what_a_killed_repair_left_is_named_and_removed(tmp_path: Path) -> None:
             assert killer.kill(at, "--journal", journal) == -9, "it never left its copy beside the old file"
             left = next((each.name for each in folders[1].glob("symphony.config.before-*")), "")
             at += 1
-    assert f"removes {folders[1] / left}" in told(journal)
+    assert f"removes {folders[1] / left}" in journal_text(journal)
     done = undo(journal)
     assert "was not changed; removed the copy next to it" in done.stdout
     assert done.returncode == 0

@@ -17,7 +17,7 @@ from symphony_doctor.remedies.lock import locked
 
 from .conftest import PROGRAM
 from .cutting import Cutter
-from .fixing import Killer, Repairer, leader_of, stream_config, told, update_stream
+from .fixing import Killer, Repairer, journal_text, leader_of, stream_config, update_stream
 
 pytestmark = pytest.mark.cluster
 
@@ -167,7 +167,7 @@ def test_killed_at_any_step_of_an_action_on_a_stream(start: Callable[..., Lab], 
             now = stream_config(lab, "symphony", STREAM)
             assert {**now, "num_replicas": 1} == before
             states.add(now["num_replicas"])
-            log = told(journal)
+            log = journal_text(journal)
             if now["num_replicas"] == 3:
                 assert "interrupted" in log or "done" in log
                 update_stream(lab, "symphony", STREAM, num_replicas=1)

@@ -29,7 +29,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import reach_of
+from symphony_doctor.workflows.repair_access import repair_access_of
 
 pytestmark = pytest.mark.cluster
 
@@ -99,9 +99,15 @@ def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]
         nodes = tuple(NodeDirectory(node.directory) for node in lab.nodes)
         request = Request(nodes, (), creds_file(lab.system_credentials))
         cluster = await observe(request, new_secrets())
-        reach, journal = reach_of(request, RepairOptions(), cluster), Journal(lab.root / "journal", lambda _: ())
+        repair_access, journal = (
+            repair_access_of(request, RepairOptions(), cluster),
+            Journal(lab.root / "journal", lambda _: ()),
+        )
         journal.prepare()
-        keys, endpoints = TemporaryKeys(reach, journal, pytest.fail, 5, "lab"), endpoints_of(cluster, reach)
+        keys, endpoints = (
+            TemporaryKeys(repair_access, journal, pytest.fail, 5, "lab"),
+            endpoints_of(cluster, repair_access),
+        )
         async with keys.log_in(Access(alice.key, ("a",)), cluster, endpoints) as user, connect(endpoints, user, 5):
             assert keys.left(cluster)
         assert not keys.left(cluster)
@@ -118,7 +124,7 @@ def test_the_system_key_keeps_a_newer_jwt_of_a_node_that_was_not_read(start: Cal
     async def run() -> str:
         request = Request(directories=(NodeDirectory(lab.node("node1").directory),))
         cluster = await observe(request, new_secrets())
-        key = (await system_key.find(reach_of(request, RepairOptions(), cluster), cluster, 5)).with_key()
+        key = (await system_key.find(repair_access_of(request, RepairOptions(), cluster), cluster, 5)).with_key()
         async with lab.system_client() as system:
             # in place of the restart of node1
             await control.push_account(system, key.jwt.text, expect=3)

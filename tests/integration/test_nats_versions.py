@@ -100,7 +100,7 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
     yield Paste((rescue(2, ()).commands[1],), says='"error"')
     yield Paste((Nats(("req", "$JS.API.ACCOUNT.PURGE.ABSENT", ""), is_system=True),), says="account_purge_response")
     yield Paste((Nats(("req", "--replies", "0", "--raw", "$SYS.REQ.CLAIMS.LIST", ""), is_system=True),), says=account)
-    for look in (
+    for rediagnose in (
         Nats(("server", "list"), is_system=True),
         report("jetstream"),
         report("accounts"),
@@ -113,7 +113,7 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
         show("consumer", "report", name="led"),
         show("consumer", "info", "led", name="reader"),
     ):
-        yield Paste((look,))
+        yield Paste((rediagnose,))
 
 
 def forms(step: Nats) -> set[tuple[str, ...]]:

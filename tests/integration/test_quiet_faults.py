@@ -60,7 +60,7 @@ def test_ex001_fault_wrong_replica_count(start: Callable[..., Lab]) -> None:
     status, report = Doctor(lab).run("both", *symphony)
     assert (status, status_of(report, "EX001")) == (0, ("passed", ""))
 
-    lab.state.told_replicas = 5
+    lab.state.reported_replicas = 5
     lab.save()
     for mode in ("both", "nats"):
         status, report = Doctor(lab).run(mode, *symphony)

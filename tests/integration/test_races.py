@@ -22,7 +22,7 @@ from .program import Done, doctor
 
 pytestmark = pytest.mark.cluster
 
-LOOKS = 4
+RUNS = 4
 """Runs in which nothing may be found: each meets the cluster in another moment."""
 
 
@@ -53,19 +53,19 @@ def meanwhile(step: Callable[[int], None]) -> Iterator[None]:
         raise failed[0]
 
 
-def look(*arguments: str | Path) -> Done:
+def run_doctor(*arguments: str | Path) -> Done:
     done = doctor("run", *arguments, "--format", "json")
     assert done.report["summary"]["crashed"] == 0
     return done
 
 
-def look_while(work: Callable[[], Coroutine[object, object, None]], *arguments: str) -> Done:
+def run_while(work: Callable[[], Coroutine[object, object, None]], *arguments: str) -> Done:
     """Look at a cluster while something is done to it; both are over then."""
     with ThreadPoolExecutor(1) as pool:
-        looking = pool.submit(look, *arguments)
+        running = pool.submit(run_doctor, *arguments)
         # here and not in the thread: what a thread has started ends with it
         asyncio.run(work())
-        return looking.result()
+        return running.result()
 
 
 def above_info(done: Done) -> list[tuple[str, str, list[str]]]:
@@ -100,8 +100,8 @@ def test_files_that_are_written_while_they_are_read(origin: Path, tmp_path: Path
 
     arguments = [argument for node in nodes for argument in ("--node", str(node))]
     with meanwhile(step):
-        for _ in range(LOOKS):
-            done = look(*arguments, "--offline")
+        for _ in range(RUNS):
+            done = run_doctor(*arguments, "--offline")
             assert above_info(done) == []
             assert done.status in {0, 3}
 
@@ -128,8 +128,8 @@ def test_files_that_vanish_and_logs_that_rotate(origin: Path, tmp_path: Path) ->
 
     arguments = [argument for node in nodes for argument in ("--node", str(node))]
     with meanwhile(step):
-        for _ in range(LOOKS):
-            done = look(*arguments, "--offline")
+        for _ in range(RUNS):
+            done = run_doctor(*arguments, "--offline")
             assert above_info(done) == []
             assert done.status in {0, 3}
 
@@ -163,8 +163,8 @@ def test_leaders_that_change_while_it_looks(lab: Lab) -> None:
                     await buckets.request(system, "META.LEADER.STEPDOWN", {}, within=1)
         await lab.wait_healthy()
 
-    for _ in range(LOOKS):
-        done = look_while(step_down, *arguments_of(lab), "--wait", "45s")
+    for _ in range(RUNS):
+        done = run_while(step_down, *arguments_of(lab), "--wait", "45s")
         assert above_info(done) == []
         assert done.status in {0, 3}
     assert moved
@@ -177,11 +177,11 @@ def test_a_server_that_restarts_while_it_looks(lab: Lab) -> None:
         await lab.restart_node("node2")
         await lab.wait_healthy()
 
-    for _ in range(LOOKS):
-        during = look_while(restart, *arguments_of(lab))
+    for _ in range(RUNS):
+        during = run_while(restart, *arguments_of(lab))
         # two starts of one server are not two servers of one name, and not two nodes
         assert not {"RT004", "QU003", "RT002"} & {each["code"] for each in during.report["findings"]}
         assert {node["name"] for node in during.report["cluster"]["nodes"]} == {"node1", "node2", "node3"}
         # that the others could not reach it for a while stays in their logs, and is true
-        after = look(*arguments_of(lab), "--wait", "45s", "--ignore", "LG004")
+        after = run_doctor(*arguments_of(lab), "--wait", "45s", "--ignore", "LG004")
         assert above_info(after) == []

@@ -140,7 +140,7 @@ def node(tmp_path: Path) -> Path:
     return directory
 
 
-def look(directory: Path, files: FileSystem) -> tuple[NodeFiles, Evidence[tuple[Log, ...]]]:
+def read_files(directory: Path, files: FileSystem) -> tuple[NodeFiles, Evidence[tuple[Log, ...]]]:
     async def both() -> tuple[NodeFiles, Evidence[tuple[Log, ...]]]:
         deadline = Deadline.after(60)
         # private keys are read on this machine alone
@@ -204,14 +204,14 @@ def test_evidence_is_that_of_this_machine(
     if tools == "busybox":
         # its ls shows other characters than ASCII as question marks
         node = node.rename(node.with_name("node with 'quotes' & \\"))
-    here, log_here = look(node, LOCAL)
+    here, log_here = read_files(node, LOCAL)
     assert isinstance(here.nats_config, Seen)
     assert isinstance(here.stream_directories, Seen)
     assert [each.name for each in here.stream_directories.value] == ["KV two", "KV_one"]
     assert isinstance(log_here, Seen)
 
     files = behind(node, *shell, path=programs(tools, tmp_path / "programs"))
-    there, log_there = look(node, files)
+    there, log_there = read_files(node, files)
 
     assert without_disk(there) == without_disk(here)
     assert isinstance(here.store, Seen)
@@ -240,7 +240,7 @@ def test_what_is_not_permitted_is_denied_and_what_is_not_there_absent(
     (node / "closed" / "file").write_text("x")
     (node / "closed").chmod(0)
     files = behind(node, powerless=os.getuid() == 0)
-    found, _ = look(node, files)
+    found, _ = read_files(node, files)
 
     denied = missing(found.symphony_config)
     assert denied.state is State.DENIED
@@ -288,7 +288,7 @@ def test_a_link_that_was_found_is_not_followed_out_of_the_directory(
     (node / "accounts" / "in.jwt").symlink_to("torn.jwt")
     (node / "accounts").chmod(0o777)
     files = behind(node)
-    found, _ = look(node, files)
+    found, _ = read_files(node, files)
 
     assert isinstance(found.account_files, Seen)
     flaws = {each.name: each.token for each in found.account_files.value if not hasattr(each.token, "subject")}
@@ -302,7 +302,7 @@ def test_a_link_in_the_nodes_own_directory_is_its_peoples_way(node: Path, behind
     (node / "accounts").rename(moved)
     (node / "accounts").symlink_to(moved)
 
-    assert without_disk(look(node, behind(node))[0]) == without_disk(look(node, LOCAL)[0])
+    assert without_disk(read_files(node, behind(node))[0]) == without_disk(read_files(node, LOCAL)[0])
 
 
 def test_root_follows_a_link_out_of_the_directory_unless_others_can_change_it(
@@ -337,7 +337,7 @@ def test_a_link_in_a_directory_that_was_not_listed_is_not_followed_out(
 def test_a_directory_that_is_not_there_is_a_slip_in_the_url(tmp_path: Path, behind: Callable[..., RemoteFiles]) -> None:
     (tmp_path / "file").touch()
     for name, words in (("no", "does not exist"), ("file", "is a file")):
-        found, _ = look(tmp_path / name, behind(tmp_path / name))
+        found, _ = read_files(tmp_path / name, behind(tmp_path / name))
         lost = missing(found.symphony_config)
         assert lost.state is State.UNREACHABLE
         expected = "Expected a node's Symphony directory with symphony.config"
@@ -411,8 +411,8 @@ def test_very_many_files_are_fetched_by_and_by(
     monkeypatch.setattr("symphony_doctor.sources.remote.files.FIRST_ASKED", 40)
     for at in range(400):
         (node / "accounts" / f"torn{at:03}.jwt").write_text("eyJ")
-    whole = look(node, LOCAL)[0]
-    assert without_disk(look(node, behind(node))[0]) == without_disk(whole)
+    whole = read_files(node, LOCAL)[0]
+    assert without_disk(read_files(node, behind(node))[0]) == without_disk(whole)
     files = behind(node)
     session = files.session
     assert isinstance(session, Shell)

@@ -29,7 +29,7 @@ async def copies(lab: Lab, account: str, stream: str) -> set[tuple[int, int]]:
     """Return the content of a stream on each server: one where all are the same."""
     async with lab.system_client() as system:
         seen = await control.streams(system, expect=3)
-    states = [told[account][stream]["state"] for told in seen.values() if stream in told.get(account, {})]
+    states = [reported[account][stream]["state"] for reported in seen.values() if stream in reported.get(account, {})]
     return {(state["messages"], state["last_seq"]) for state in states} if len(states) == 3 else set()
 
 

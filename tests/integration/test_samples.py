@@ -34,7 +34,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     asyncio.run(made.stop())
 
 
-async def look(lab: Lab) -> Snapshot:
+async def take_snapshot(lab: Lab) -> Snapshot:
     request = Request(servers=tuple(map(server_address, lab.urls())), credentials=creds_file(lab.system_credentials))
     return await gather(request, new_secrets())
 
@@ -60,7 +60,7 @@ def test_js012_fault_leaders_move(lab: Lab) -> None:
     """Every leader moves to one node between two samples."""
 
     async def two_samples() -> tuple[str, Snapshot]:
-        before = await look(lab)
+        before = await take_snapshot(lab)
         (leader,) = {
             each.jetstream.value.meta.leader
             for each in before.observations
@@ -68,7 +68,7 @@ def test_js012_fault_leaders_move(lab: Lab) -> None:
         }
         other = next(node.name for node in lab.nodes if node.name != leader)
         await move_leaders(lab, other)
-        return other, after(before, await look(lab))
+        return other, after(before, await take_snapshot(lab))
 
     name, snapshot = asyncio.run(two_samples())
     (finding,) = judge("JS012", cluster_of(snapshot)).findings

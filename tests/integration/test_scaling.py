@@ -27,7 +27,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import installed_checks
 from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.repair import RepairSetting, look_and_repair
+from symphony_doctor.workflows.repair import RepairSetting, diagnose_and_repair
 from tests.remedies import faults
 
 from .fixing import Repairer, stream_config
@@ -301,7 +301,7 @@ def test_a_scaling_that_fills_the_account_is_rolled_back(
     )
     options = RepairOptions(yes=True, journal=doctor.journal, credentials=(creds_file(lab.credentials_of("alice")),))
     setting, said = RepairSetting(request, installed_checks(), new_secrets()), list[str]()
-    report, has_failed = asyncio.run(look_and_repair(setting, options, setting.rules, (), 0.0, said.append))
+    report, has_failed = asyncio.run(diagnose_and_repair(setting, options, setting.rules, (), 0.0, said.append))
     assert "rolled back: Scale stream DATA" in "".join(said)
     assert "the storage limit of the account is reached" in "".join(said)
     assert (has_failed, report.is_healthy, doctor.phases()[-1]) == (True, False, "undone")

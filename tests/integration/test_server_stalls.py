@@ -58,8 +58,8 @@ def limited(places: Iterable[tuple[Path, dict[str, str]]]) -> Iterator[Path]:
 def has_stalled(log: Path, line: str) -> bool:
     """Tell whether the server wrote such a line three times, over at least 11 seconds."""
     times = re.findall(rf"\] (\S+ \S+)\.\d+ \[WRN\] .*{line}", log.read_text())
-    told = [datetime.strptime(each, "%Y/%m/%d %H:%M:%S").replace(tzinfo=UTC) for each in times]
-    return len(told) >= 3 and (told[-1] - told[0]).total_seconds() >= 11
+    reported = [datetime.strptime(each, "%Y/%m/%d %H:%M:%S").replace(tzinfo=UTC) for each in times]
+    return len(reported) >= 3 and (reported[-1] - reported[0]).total_seconds() >= 11
 
 
 async def starve(lab: Lab, group: Path) -> None:

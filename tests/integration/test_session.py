@@ -52,7 +52,7 @@ class Watcher:
         if endpoint == "JSZ" and b'"consumer_detail"' not in answer:
             self.configs += answer.count(b'"retention"')
 
-    async def look(self) -> Cluster:
+    async def take_snapshot(self) -> Cluster:
         self.configs = 0
         cluster = await observe(self._request, self._known)
         await self._session.tidy()
@@ -60,7 +60,7 @@ class Watcher:
 
     async def until(self, is_reached: Callable[[Cluster], object]) -> Cluster:
         async with asyncio.timeout(WITHIN):
-            while not is_reached(cluster := await self.look()):  # noqa: ASYNC110 - nothing announces it
+            while not is_reached(cluster := await self.take_snapshot()):  # noqa: ASYNC110 - nothing announces it
                 await asyncio.sleep(0.1)
         return cluster
 
@@ -88,7 +88,7 @@ def test_what_is_unchanged_is_not_sent_again_and_changes_are_seen(start: Callabl
 
     async def scenario(session: Session) -> None:
         watcher = Watcher(lab, session)
-        first = await watcher.look()
+        first = await watcher.take_snapshot()
         assert watcher.configs >= len(first.streams) > 0
         connections, tokens = await own_connections(lab), session.tokens
 
@@ -108,7 +108,7 @@ def test_what_is_unchanged_is_not_sent_again_and_changes_are_seen(start: Callabl
             await watcher.until(lambda _: not watcher.configs)
 
         await allow(lab, account.name, conn=77)
-        assert 77 in {each.token.max_connections for each in (await watcher.look()).accounts}
+        assert 77 in {each.token.max_connections for each in (await watcher.take_snapshot()).accounts}
 
     watch(scenario)
 
@@ -148,15 +148,15 @@ def test_a_connection_that_is_lost_or_old_is_replaced(
     async def scenario(session: Session) -> None:
         async with firewall(port_of(lab)) as (port, drop):
             watcher = Watcher(lab, session, port)
-            await watcher.look()
+            await watcher.take_snapshot()
             first = await own_connections(lab)
 
             drop()
-            assert isinstance((await watcher.look()).nodes[0].jetstream, Seen)
+            assert isinstance((await watcher.take_snapshot()).nodes[0].jetstream, Seen)
             assert (await own_connections(lab)).keys() - first.keys()
 
             await lab.restart_node(lab.nodes[0].name)
-            assert isinstance((await watcher.look()).nodes[0].jetstream, Seen)
+            assert isinstance((await watcher.take_snapshot()).nodes[0].jetstream, Seen)
 
             monkeypatch.setattr(sessions, "LIFETIME", 0.0)
             await session.tidy()

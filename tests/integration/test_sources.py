@@ -49,7 +49,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     asyncio.run(made.stop())
 
 
-def look(lab: Lab, *more: str | Path, environment: dict[str, str] | None = None, servers: bool = True) -> Done:
+def run_doctor(lab: Lab, *more: str | Path, environment: dict[str, str] | None = None, servers: bool = True) -> Done:
     addresses = ["--server", ",".join(lab.urls())] if servers else []
     return doctor("run", *addresses, *more, "--format", "json", environment=environment)
 
@@ -83,7 +83,7 @@ def test_one_server_leads_to_all(lab: Lab) -> None:
 
 def test_credentials_of_another_account(lab: Lab) -> None:
     """Credentials that are good, and not the system account's: said so, and nothing is taken for well."""
-    done = look(lab, "--creds", lab.symphony_credentials)
+    done = run_doctor(lab, "--creds", lab.symphony_credentials)
     assert (done.status, [each["means"] for each in done.report["access"]]) == (0, ["account credentials"])
     assert "no access to the system account" in done.check("JS003")["reason"]
     assert done.check("JS003")["status"] == "skipped"
@@ -96,7 +96,7 @@ def test_expired_credentials(lab: Lab, tmp_path: Path) -> None:
     path = tmp_path / "expired.creds"
     signed = jwt_make.encode(claims, lab.keys.identity.system.seed, issued_at=past)
     path.write_text(jwt_make.credentials_file(signed, seed))
-    done = look(lab, "--creds", path)
+    done = run_doctor(lab, "--creds", path)
     # without credentials nothing can be asked, and that they have expired is a finding of its own
     assert done.status == 1
     assert [finding["code"] for finding in done.report["findings"]] == ["ID006"]
@@ -118,7 +118,7 @@ def test_garbage_in_a_creds_file(jwt: str, seed: str, lab: Lab, tmp_path: Path) 
     """A file with the two blocks and nonsense in them: named, and never repeated."""
     path = tmp_path / "garbage.creds"
     path.write_text(CREDS.format(jwt=jwt, seed=seed), encoding="latin-1")
-    done = look(lab, "--creds", path)
+    done = run_doctor(lab, "--creds", path)
     assert (done.status, done.out) == (2, "")
     assert f"--creds: {path} is not a valid credentials file: its JWT is not valid" in done.err
     assert len(seed) < 10 or seed not in done.out + done.err
@@ -130,7 +130,7 @@ def test_a_seed_beside_the_jwt_of_another_user(lab: Lab, tmp_path: Path) -> None
     cut = "-----BEGIN USER NKEY SEED-----"
     path = tmp_path / "mixed.creds"
     path.write_text(whole[: whole.index(cut)] + other[other.index(cut) :])
-    done = look(lab, "--creds", path)
+    done = run_doctor(lab, "--creds", path)
     assert (done.status, done.out) == (2, "")
     assert "its seed does not belong to its JWT" in done.err
 
@@ -157,7 +157,7 @@ def test_context(lab: Lab, tmp_path: Path) -> None:
     environment = context(
         tmp_path, description="the lab", url=",".join(lab.urls()), creds=str(lab.system_credentials), user=""
     )
-    done = look(lab, "--context", "lab", environment=environment, servers=False)
+    done = run_doctor(lab, "--context", "lab", environment=environment, servers=False)
     assert (done.status, done.report["findings"]) == (0, [])
     assert ["nats" in node["sources"] for node in done.report["cluster"]["nodes"]] == [True] * 3
 
@@ -167,7 +167,7 @@ def test_context_in_the_home_directory(lab: Lab, tmp_path: Path) -> None:
     shutil.copy(lab.system_credentials, tmp_path / "system.creds")
     context(tmp_path / ".config", url=lab.urls()[0], creds="~/system.creds")
     environment = {"XDG_CONFIG_HOME": "", "HOME": str(tmp_path)}
-    assert look(lab, "--context", "lab", environment=environment, servers=False).status == 0
+    assert run_doctor(lab, "--context", "lab", environment=environment, servers=False).status == 0
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,7 @@ def test_context_that_is_of_no_use(
 ) -> None:
     """A context whose parts cannot be used: which, and why; never what they are."""
     environment = context(tmp_path, **content)
-    done = look(lab, "--context", "lab", environment=environment, servers="url" not in content)
+    done = run_doctor(lab, "--context", "lab", environment=environment, servers="url" not in content)
     assert done.status == status
     assert words in " ".join((done.out + done.err).split())
     assert "-x1" not in done.out + done.err

@@ -64,10 +64,10 @@ def test_sv014_near_miss_changes_that_are_applied(start: Callable[..., Lab]) -> 
     """Streams are created all the time while the doctor looks."""
     lab = start(nodes=3)
 
-    async def look() -> str:
+    async def take_snapshot() -> str:
         creating = asyncio.create_task(create(lab, *(f"new{number}" for number in range(1000))))
         _, report = await asyncio.to_thread(Doctor(lab).run, "nats")
         creating.cancel()
         return next(str(check["status"]) for check in report["checks"] if check["code"] == "SV014")
 
-    assert asyncio.run(look()) == "passed"
+    assert asyncio.run(take_snapshot()) == "passed"

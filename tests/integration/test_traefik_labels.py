@@ -65,7 +65,7 @@ def traefik(docker: Daemon, folder: Path, *options: str) -> Iterator[str]:
         process.wait(_SECONDS)
 
 
-def told(api: str, what: str) -> list[dict[str, Any]]:
+def query_api(api: str, what: str) -> list[dict[str, Any]]:
     with urllib.request.urlopen(f"{api}/{what}?per_page=100", timeout=_SECONDS) as answer:  # noqa: S310 - our own
         return [each for each in json.load(answer) if each["provider"] == "docker"]
 
@@ -74,8 +74,8 @@ def routed(api: str, hosts: dict[str, str]) -> dict[str, tuple[set[str], bool]]:
     """Return the services of Traefik that a router leads to, with their servers, and whether they are sticky."""
     found = {}
     for layer in ("http", "tcp"):
-        used = {each["service"].partition("@")[0] for each in told(api, f"{layer}/routers")}
-        for each in told(api, f"{layer}/services"):
+        used = {each["service"].partition("@")[0] for each in query_api(api, f"{layer}/routers")}
+        for each in query_api(api, f"{layer}/services"):
             name, balancer = each["name"].partition("@")[0], each["loadBalancer"]
             written = [one.get("url") or one["address"] for one in balancer["servers"]]
             addresses = [one.rpartition("/")[2].rpartition(":") for one in written]
@@ -120,7 +120,7 @@ def test_traefik_uses_the_servers_that_the_doctor_expects(name: str, docker: Dae
             while True:
                 found = None
                 with contextlib.suppress(OSError):
-                    found = routed(api, hosts) if told(api, "http/services") else None
+                    found = routed(api, hosts) if query_api(api, "http/services") else None
                 if found == expected:
                     break
                 assert time.monotonic() < end, (found, expected)

@@ -25,7 +25,7 @@ def counted(tell: Callable[[float], object]) -> Iterator[None]:
     """Call ``tell`` with the seconds waited so far, whenever they grow."""
     call_at, sleep, waited = asyncio.BaseEventLoop.call_at, time.sleep, 0.0
 
-    def reach(end: float) -> None:
+    def advance_to(end: float) -> None:
         nonlocal waited
         if end > waited:
             waited = end
@@ -43,7 +43,7 @@ def counted(tell: Callable[[float], object]) -> Iterator[None]:
 
         def expire() -> None:
             if seconds >= _SHORTEST:
-                reach(end)
+                advance_to(end)
             callback(*arguments)
 
         return call_at(loop, when, expire, context=context)
@@ -52,7 +52,7 @@ def counted(tell: Callable[[float], object]) -> Iterator[None]:
         end = waited + seconds
         sleep(seconds)
         if seconds >= _SHORTEST:
-            reach(end)
+            advance_to(end)
 
     with (
         mock.patch.object(asyncio.BaseEventLoop, "call_at", counting_call_at),

@@ -282,7 +282,7 @@ async def as_many_streams_as_allowed(lab: Lab, account: str) -> None:
     """Allow an account the streams that it has, and no more."""
     async with lab.system_client() as system:
         servers = await control.streams(system, expect=len(lab.nodes))
-    names = {name for told in servers.values() for name in told.get(common.user(lab, account).key, ())}
+    names = {name for reported in servers.values() for name in reported.get(common.user(lab, account).key, ())}
     await _push(lab, account, jetstream=replace(jwt_make.UNLIMITED_JETSTREAM, streams=len(names)))
 
 

@@ -20,7 +20,7 @@ from symphony_doctor.lab.errors import LabError
 from .editing import Editor
 from .hosts import EDITS, CannotEditError, Hosts, Ran
 
-_LOOKS = re.compile(
+_READ_ONLY = re.compile(
     r"(sudo )?((journalctl|ls|find|df|du|findmnt|sleep|grep|nc|ping|curl|openssl|timedatectl|chronyc|cat|stat"
     r"|tar(?!.* -x)|nsc describe|symphony-doctor|docker (compose logs|logs|ps|container inspect)"
     r"|ss|systemctl (status|show)|kubectl( -n \S+)? (get|describe|logs))\b"
@@ -64,7 +64,7 @@ class Followed:
 
 def changes(line: str) -> bool:
     """Tell whether a command line can change a cluster."""
-    return line.startswith(EDITS) or not (line.startswith("#") or _LOOKS.match(line))
+    return line.startswith(EDITS) or not (line.startswith("#") or _READ_ONLY.match(line))
 
 
 def roots(report: dict[str, Any], *, info: bool = False) -> list[dict[str, Any]]:

@@ -208,7 +208,7 @@ class Hosts:
             self.starts[host] = time.monotonic()
             self._use_system_credentials(host)
             # an instance that starts serves its UI port, is healthy, and counts its nodes anew
-            state.degraded, self.lab.state.told_replicas = False, None
+            state.degraded, self.lab.state.reported_replicas = False, None
             if not any(each.alive for each in startup.uis(self.lab.state)):
                 self.lab.state.helpers += startup.start_uis(self.lab.root, self.lab.state)
             self.lab.save()

@@ -21,6 +21,6 @@ def test_a_line_that_nobody_would_read_to_its_end_is_cut(capsys: pytest.CaptureF
 def test_a_message_repeats_no_password(option: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["run", f"{option}=nats://app:hunter22@host:4222", "--offline"]) == 2
     assert report_failure("cannot read nats://app:hunter22@host:4222", 2, ["run"]) == 2
-    told = capsys.readouterr().err
-    assert "hunter22" not in told
-    assert "cannot read nats://app:***@host:4222" in told
+    output = capsys.readouterr().err
+    assert "hunter22" not in output
+    assert "cannot read nats://app:***@host:4222" in output

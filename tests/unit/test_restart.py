@@ -29,8 +29,8 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed, with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows.repair import RepairSetting, look_and_repair
-from symphony_doctor.workflows.repair_access import reach_of
+from symphony_doctor.workflows.repair import RepairSetting, diagnose_and_repair
+from symphony_doctor.workflows.repair_access import repair_access_of
 from symphony_doctor.workflows.restart import due, obstacle, planned_restarts, restart_nodes
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
@@ -125,11 +125,11 @@ def test_nothing_is_restarted_without_agreement(agreed: bool, tmp_path: Path) ->
     said: list[str] = []
     seen = (report((RESTART,)), cluster)
 
-    async def look() -> tuple[Report, Cluster]:
+    async def rediagnose() -> tuple[Report, Cluster]:
         return healthy_report, cluster
 
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
-    done = asyncio.run(restart_nodes({"node1": shell}, (), seen, look, lambda _: agreed, said.append))
+    done = asyncio.run(restart_nodes({"node1": shell}, (), seen, rediagnose, lambda _: agreed, said.append))
     assert done == ({"node1"} if agreed else set())
     assert (ran.read_text().split() if ran.exists() else []) == (["stop", "start"] if agreed else [])
     assert said == (["node1: restart ...", "node1: healthy"] if agreed else [])
@@ -142,12 +142,12 @@ def test_an_election_is_waited_for(tmp_path: Path) -> None:
     electing = replace(first, jetstream=Missing.of(Reason.STREAM_LEADER_CHANGED, "JSZ", name="KV_a"))
     seen = (report((RESTART,)), replace(cluster, nodes=(electing, *others)))
 
-    async def look() -> tuple[Report, Cluster]:
+    async def rediagnose() -> tuple[Report, Cluster]:
         return seen[0] if not ran.exists() else diagnose((), cluster), cluster
 
     ran, said = tmp_path / "ran", list[str]()
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
-    asyncio.run(restart_nodes({"node1": shell}, (), seen, look, lambda _: True, said.append))
+    asyncio.run(restart_nodes({"node1": shell}, (), seen, rediagnose, lambda _: True, said.append))
     assert said == ["node1: restart ...", "node1: healthy"]
 
 
@@ -157,10 +157,12 @@ def test_a_node_without_routes_is_restarted_though_it_has_single_copies() -> Non
     assert absent_members(cluster) == frozenset()
     nodes = []
     for node in cluster.nodes:
-        told = node.jetstream.get()
-        assert told.meta is not None
-        replicas = tuple(replace(each, offline=each.name == "node2") for each in told.meta.replicas)
-        nodes.append(replace(node, jetstream=Seen(replace(told, meta=replace(told.meta, replicas=replicas)), "JSZ")))
+        reported = node.jetstream.get()
+        assert reported.meta is not None
+        replicas = tuple(replace(each, offline=each.name == "node2") for each in reported.meta.replicas)
+        nodes.append(
+            replace(node, jetstream=Seen(replace(reported, meta=replace(reported.meta, replicas=replicas)), "JSZ"))
+        )
     apart = replace(cluster, nodes=tuple(nodes))
     assert absent_members(apart) == {"node2"}
     single = next(each for each in cluster.streams if each.state is not None and each.config.mirror is None)
@@ -206,21 +208,21 @@ def test_a_node_is_controlled_by_its_own_service(tmp_path: Path, services: dict[
     cluster = healthy()
     nodes = zip(cluster.nodes, places, strict=True)
     cluster = replace(cluster, nodes=tuple(replace(node, directory=str(place)) for node, place in nodes))
-    shells = reach_of(Request(found), RepairOptions(restart=True, services=services), cluster).shells
+    shells = repair_access_of(Request(found), RepairOptions(restart=True, services=services), cluster).shells
     assert [each.service_command("start") for each in shells.values()] == expected
 
 
 def test_a_healthy_cluster_is_diagnosed_once(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    looks = []
+    reports = []
 
     async def observe(*_: object) -> Cluster:
-        looks.append(1)
+        reports.append(1)
         return healthy(3)
 
     monkeypatch.setattr("symphony_doctor.workflows.diagnose.observe", observe)
     setting = RepairSetting(Request(), (), Secrets(bytes(16)))
     options = RepairOptions(yes=True, restart=True, journal=tmp_path)
-    report, has_failed = asyncio.run(look_and_repair(setting, options, (), (), 0.0, lambda _: None))
+    report, has_failed = asyncio.run(diagnose_and_repair(setting, options, (), (), 0.0, lambda _: None))
     assert report.roots == ()
     assert not has_failed
-    assert len(looks) == 1
+    assert len(reports) == 1

@@ -24,12 +24,12 @@ _BATCH = 50
 _NOT_FOUND = "10037"
 
 
-async def eventually(look: Callable[[], Awaitable[list[str]]], within: float, what: str) -> list[str]:
+async def eventually(probe: Callable[[], Awaitable[list[str]]], within: float, what: str) -> list[str]:
     """Look until there is no complaint, and return the last complaints after ``within`` seconds."""
     deadline, pause = time.monotonic() + within, 0.1
     while True:
         try:
-            complaints = await look()
+            complaints = await probe()
         except FAILURES as error:
             complaints = [f"{what}: {error!r}"]
         if not complaints or time.monotonic() > deadline:

@@ -174,6 +174,6 @@ async def _record(site: Site, connections: dict[str, Client]) -> None:
                 record.consumers[each["name"]].config = each["config"]
 
 
-async def _require(look: Callable[[], Awaitable[list[str]]], stream: Stream) -> None:
-    if complaints := await reading.eventually(look, _WITHIN, stream.name):
+async def _require(probe: Callable[[], Awaitable[list[str]]], stream: Stream) -> None:
+    if complaints := await reading.eventually(probe, _WITHIN, stream.name):
         raise LabError(f"cannot fill {stream.name}: {complaints}")

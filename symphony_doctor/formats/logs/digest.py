@@ -166,9 +166,9 @@ class LogDigest:
         """Return the digest of each service in the log: of just one, unless several were mixed."""
         self.end()
         # headings and empty lines of a merged log are of no service
-        told = {name: each for name, each in self._services.items() if name or each.events or each.server_name}
+        services = {name: each for name, each in self._services.items() if name or each.events or each.server_name}
         return tuple(
-            self._log(name, service, truncated=truncated) for name, service in (told or self._services).items()
+            self._log(name, service, truncated=truncated) for name, service in (services or self._services).items()
         )
 
     def _advance(self, data: bytes) -> None:

@@ -205,7 +205,7 @@ def _values(text: str, first: int, last: int, name: str, kind: NameKind) -> Iter
             yield from _checked(text, _token(text, option.end()), kind)
     elif kind is NameKind.PASSWORD:
         # `credentials for ServiceAccount2` names an account: only words for a password have one after them
-        yield from _told(text, last)
+        yield from _in_sentence(text, last)
 
 
 def _after_sign(text: str, first: int, separator: re.Match[str], name: str, kind: NameKind) -> Iterator[Place]:
@@ -263,7 +263,7 @@ def _is_prose(text: str, place: Place, sign: str, name: str, kind: NameKind) -> 
 _PLURAL: Final = lazy_pattern(r"(?i:word|phrase|token|secret|key|seed|pin|salt|cred|credential|code)s$")
 
 
-def _told(text: str, last: int) -> Iterator[Place]:
+def _in_sentence(text: str, last: int) -> Iterator[Place]:
     """Yield what `password "x"` and `the password is x1` tell, and `the new password for bob reads Abc-123`."""
     sentence = _SENTENCE.match(text, last)
     if sentence is not None and _is_mixed(sentence["value"]):

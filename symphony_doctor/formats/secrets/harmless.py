@@ -152,8 +152,8 @@ def masked(text: str, fingerprint: Fingerprint, names: tuple[str, ...] = ()) -> 
     for span in spans:
         fingerprint(text[span.start : span.end])
     # a key that was masked says nothing of the value: its fingerprint begins with the word
-    told = tuple(name for name in names if not secret_values.FINGERPRINT.fullmatch(name))
-    return fingerprint(text if spans or secret_values.is_secret(told, text) else Unlisted(text))
+    plain_names = tuple(name for name in names if not secret_values.FINGERPRINT.fullmatch(name))
+    return fingerprint(text if spans or secret_values.is_secret(plain_names, text) else Unlisted(text))
 
 
 def _parts(shape: Shape, text: str) -> list[str]:

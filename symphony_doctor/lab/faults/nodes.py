@@ -33,12 +33,12 @@ async def ui_degraded(lab: LabServers, node: str | None = None) -> MadeFault:
 async def cluster_info(lab: LabServers, node: str | None = None) -> MadeFault:
     """Make the cluster information service return a wrong number of replicas."""
     common.victim(lab, node)
-    lab.state.told_replicas = lab.replicas % 5 + 2
+    lab.state.reported_replicas = lab.replicas % 5 + 2
     lab.save()
     await helpers.start_service(lab)
     return MadeFault(
         "cluster-info",
-        f"cluster.info returns {lab.state.told_replicas} replicas",
+        f"cluster.info returns {lab.state.reported_replicas} replicas",
         nodes=common.names(lab),
         key="cirata.services.cluster.info",
     )

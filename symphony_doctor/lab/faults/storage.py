@@ -231,7 +231,7 @@ async def _differs(lab: LabServers, name: str, account: str, bucket: str) -> boo
         if ill or len(health) < count:
             return f"not healthy: {ill}"
         seen = await control.streams(system, expect=count)
-        last = {server: told[account][bucket]["state"]["last_seq"] for server, told in seen.items()}
+        last = {server: reported[account][bucket]["state"]["last_seq"] for server, reported in seen.items()}
         return None if all(last[name] > each for server, each in last.items() if server != name) else f"{last}"
 
     async with lab.system_client() as system:

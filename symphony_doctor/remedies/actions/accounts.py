@@ -133,11 +133,11 @@ async def _text(step: Step, action_io: ActionIO, servers: int) -> bytes:
     """Return the exact JWT that was planned, from its source file or else from a resolver."""
     source = await _read(action_io, step["source"]) if step["source"] else None
     candidates = [] if source is None else [source]
-    told = await action_io.ask_all(f"$SYS.REQ.ACCOUNT.{step['account']}.CLAIMS.LOOKUP", b"", servers)
-    if len(told) < servers:
+    response = await action_io.ask_all(f"$SYS.REQ.ACCOUNT.{step['account']}.CLAIMS.LOOKUP", b"", servers)
+    if len(response) < servers:
         # a resolver that did not respond may have a newer JWT, which a push would overwrite
-        raise RepairRefused(f"only {len(told)} of {servers} resolvers reported their JWT")
-    candidates += told
+        raise RepairRefused(f"only {len(response)} of {servers} resolvers reported their JWT")
+    candidates += response
     for content in candidates:
         text = content.rstrip(b"\r\n")
         if sha256(text).hexdigest() == step["digest"]:

@@ -68,7 +68,9 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
     complete = [found for found in nodes if _is_file(found.node.nats_config) or _has_container(found.node)]
     if complete and len(complete) < len(nodes):
         # a service that others extend, most often
-        search.told += [f"skipped, because it has no nats.config: {each.why}" for each in nodes if each not in complete]
+        search.notices += [
+            f"skipped, because it has no nats.config: {each.why}" for each in nodes if each not in complete
+        ]
         nodes = complete
     # Traefik on this machine can reach no node of another one: what a single node's labels leave out is not known
     labelled = _labelled(described, nodes) if len(nodes) > 1 else False
@@ -123,12 +125,12 @@ def _files(
         search.note(f"running projects ({running})")
         return None
     search.note("running projects")
-    told = {name: files for name, files in running if not project or name == project}
-    if len(told) > 1:
-        told = {name: files for name, files in told.items() if _SYMPHONY.search(name)}
-    if len(told) != 1:
+    notices = {name: files for name, files in running if not project or name == project}
+    if len(notices) > 1:
+        notices = {name: files for name, files in notices.items() if _SYMPHONY.search(name)}
+    if len(notices) != 1:
         return None
-    return _with_variables(tuple(Path(file) for file in next(iter(told.values()))), environment)
+    return _with_variables(tuple(Path(file) for file in next(iter(notices.values()))), environment)
 
 
 def _at(search: Search, place: Path, environment: Mapping[str, str]) -> _Files | None:
@@ -190,7 +192,7 @@ def _described(files: _Files, project: str, docker: Docker, search: Search) -> c
     except FormatError as error:
         raise InputError(f"--docker: {error}") from None
     why = whole if isinstance(whole, str) else "docker compose config returned no project"
-    search.told.append(f"files that {files.paths[0]} includes or extends were not read ({why})")
+    search.notices.append(f"files that {files.paths[0]} includes or extends were not read ({why})")
     search.note(f"without the files that {files.paths[0]} includes or extends ({why})")
     return described
 
@@ -246,12 +248,12 @@ class _Places(Struct, frozen=True):
         usual = self.search.at(_VOLUMES) / name / "_data"
         if is_directory(usual) or _is_closed(usual):
             return Mounted(mount.target, usual)
-        told = self.docker.mountpoint(name)
-        if isinstance(told, Path) and is_directory(self.search.at(told)):
-            return Mounted(mount.target, self.search.at(told))
-        why = told if isinstance(told, str) else f"docker reports {told}, which is not on this machine"
+        notices = self.docker.mountpoint(name)
+        if isinstance(notices, Path) and is_directory(self.search.at(notices)):
+            return Mounted(mount.target, self.search.at(notices))
+        why = notices if isinstance(notices, str) else f"docker reports {notices}, which is not on this machine"
         why = f"volume {name} is not in {_VOLUMES}; {why}"
-        self.search.told.append(f"{why}. Its content was not read")
+        self.search.notices.append(f"{why}. Its content was not read")
         self.search.note(why)
         return Mounted(mount.target, None, why)
 
@@ -311,7 +313,7 @@ def _of_service(places: _Places, service: compose_file.Service) -> Iterator[Foun
         for mount in container.mounts:
             if mount.source is not None:
                 places.search.note(f"{mount.source} (mounted by service {service.name} of {places.files.paths[0]})")
-        places.search.told.append(
+        places.search.notices.append(
             f"service {service.name} looks like a node, but none of its mounts contains nats.config"
         )
 

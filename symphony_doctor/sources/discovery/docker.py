@@ -168,10 +168,10 @@ class Docker(Struct, frozen=True):
         """Return the directory of a volume on the daemon's machine, or why it is not known."""
         if volume.startswith("-"):
             return "docker would interpret this name as an option"
-        told = self._ask("volume", "inspect", "--format", "{{.Mountpoint}}", volume)
-        if isinstance(told, str):
-            return told
-        text = told.decode("utf-8", "replace").strip()
+        output = self._ask("volume", "inspect", "--format", "{{.Mountpoint}}", volume)
+        if isinstance(output, str):
+            return output
+        text = output.decode("utf-8", "replace").strip()
         return Path(text) if text.startswith("/") else "docker volume inspect returned no mountpoint"
 
     def compose_files(self, project: str) -> tuple[tuple[str, tuple[str, ...]], ...] | str:
@@ -179,10 +179,10 @@ class Docker(Struct, frozen=True):
         label = "com.docker.compose.project"
         wanted = f"{label}={project}" if project else label
         shown = f'{{{{.Label "{label}"}}}}\t{{{{.Label "{label}.config_files"}}}}'
-        told = self._ask("ps", "--all", "--filter", f"label={wanted}", "--format", shown)
-        if isinstance(told, str):
-            return told
-        rows = dict.fromkeys(told.decode("utf-8", "replace").splitlines())
+        output = self._ask("ps", "--all", "--filter", f"label={wanted}", "--format", shown)
+        if isinstance(output, str):
+            return output
+        rows = dict.fromkeys(output.decode("utf-8", "replace").splitlines())
         pairs = (row.partition("\t")[::2] for row in rows)
         return tuple((name, tuple(files.split(","))) for name, files in pairs if name and files)
 

@@ -28,13 +28,13 @@ class FoundNode(Struct, frozen=True):
 class Search(Struct):
     """A search under way. ``root`` stands before every absolute path: ``/``, or a tree that a test has built.
 
-    ``told`` is what is to be known of nodes that were found; ``files`` are those of the machine.
+    ``notices`` is what is to be known of nodes that were found; ``files`` are those of the machine.
     """
 
     root: Path
     found: list[FoundNode] = field(default_factory=list)
-    looked: list[str] = field(default_factory=list)
-    told: list[str] = field(default_factory=list)
+    searched: list[str] = field(default_factory=list)
+    notices: list[str] = field(default_factory=list)
     files: FileSystem = LOCAL
 
     def at(self, path: str | PurePosixPath | Path) -> Path:
@@ -65,8 +65,8 @@ class Search(Struct):
 
     def note(self, where: str) -> None:
         """Remember where was looked, for who is told that nothing was found."""
-        if where not in self.looked:
-            self.looked.append(where)
+        if where not in self.searched:
+            self.searched.append(where)
 
 
 def directories_in(words: list[str], base: str | None) -> list[str]:

@@ -41,7 +41,7 @@ class ConfinedFiles:
         """Read a regular file of at most ``limit`` bytes."""
         where = str(path)
         try:
-            with self._looked_at(path) as (same, _, mode):
+            with self._opened(path) as (same, _, mode):
                 if not stat.S_ISREG(mode):
                     return files.wrong_file_kind(mode, where, "a file")
                 return files.read_file(same, limit, where)
@@ -86,7 +86,7 @@ class ConfinedFiles:
     @contextmanager
     def opened(self, folder: Path) -> Iterator[int]:
         """Give the descriptor of a directory. Raises as ``os.open``, and where a link leads out."""
-        with self._looked_at(folder) as (same, _, _), LOCAL.opened(Path(same)) as handle:
+        with self._opened(folder) as (same, _, _), LOCAL.opened(Path(same)) as handle:
             yield handle
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
@@ -98,7 +98,7 @@ class ConfinedFiles:
             finally:
                 os.close(plain[0])
         try:
-            with self._looked_at(path) as (same, real, mode):
+            with self._opened(path) as (same, real, mode):
                 if stat.S_ISDIR(mode) and (self._home(path) is None or not self._is_at_home(real)):
                     # another thread may be looking into the one that was
                     self._homes = {_absolute(path): real, **self._homes}
@@ -131,7 +131,7 @@ class ConfinedFiles:
 
     def open_log(self, path: Path) -> OpenLog:
         """Open a log. Raises ``OSError`` or ``ValueError`` as ``os.open``."""
-        with self._looked_at(path) as (same, _, mode):
+        with self._opened(path) as (same, _, mode):
             if not stat.S_ISREG(mode):
                 raise OSError(errno.EINVAL, "not a regular file", str(path))
             return LOCAL.open_log(Path(same))
@@ -166,7 +166,7 @@ class ConfinedFiles:
         return None
 
     @contextmanager
-    def _looked_at(self, path: Path | str) -> Iterator[tuple[str, str, int]]:
+    def _opened(self, path: Path | str) -> Iterator[tuple[str, str, int]]:
         """Yield another name of what is at a path now, its path without links, and its mode. Raises ``OSError``."""
         handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
         try:

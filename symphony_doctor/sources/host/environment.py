@@ -60,18 +60,18 @@ class LocalServers:
         self._processes = root / "proc"
         self._found: tuple[LocalServer, ...] | None = None
         self._units: tuple[SymphonyUnit, ...] | None = None
-        self._looking = threading.Lock()
+        self._lock = threading.Lock()
 
     def units(self) -> tuple[SymphonyUnit, ...]:
         """Return the units of systemd that start Symphony."""
-        with self._looking:
+        with self._lock:
             if self._units is None:
                 self._units = tuple(units(self.search))
         return self._units
 
     def of(self, node: NodeDirectory) -> list[LocalServer]:
         """Return the servers of a node."""
-        with self._looking:
+        with self._lock:
             if self._found is None:
                 self._found = tuple(_local_servers(self._processes))
         return [each for each in self._found if each.is_of(node)]

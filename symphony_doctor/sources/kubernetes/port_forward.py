@@ -173,8 +173,8 @@ async def forward_ports(
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(deadline.remaining):
             while len(found) < len(ports) and process.stdout is not None and (line := await process.stdout.readline()):
-                if told := _FORWARDING.match(line):
-                    found.append((int(told[2]), _LOOPBACK, int(told[1])))
+                if match := _FORWARDING.match(line):
+                    found.append((int(match[2]), _LOOPBACK, int(match[1])))
             if len(found) == len(ports):
                 return found
             errors = (await process.stderr.read(16_384) if process.stderr is not None else b"").decode(

@@ -45,7 +45,7 @@ SETTLED = 0.5
 REFUSING = 2.0
 """Seconds that a server which nobody answers for is looked for at its client address."""
 
-Told = Callable[[ServerAnswers], None]
+AnswersCallback = Callable[[ServerAnswers], None]
 
 
 class _Reached(Struct, frozen=True):
@@ -61,7 +61,7 @@ async def query_servers(
     credentials: Credentials,
     reading: Reading,
     seconds: float,
-    tell: Told,
+    tell: AnswersCallback,
 ) -> list[Observation]:
     """Ask every server all about itself, each within ``seconds``, and then those found on the way.
 
@@ -83,7 +83,7 @@ class _Inquiry:
         reading: Reading,
         finder: ServerFinder,
         seconds: float,
-        tell: Told,
+        tell: AnswersCallback,
     ) -> None:
         self._tasks = together
         self._session = session
@@ -104,7 +104,7 @@ class _Inquiry:
         do, seconds = self._reading.control.do, self._seconds
         # with pauses, the time that is left is unknown
         seconds = 0.0 if self._reading.pacer.is_gentle else seconds
-        reaching = self._tasks.begin("reach", self._reach_all(seconds))
+        reaching = self._tasks.begin("connect", self._connect_all(seconds))
         await self._settled(reaching)
         further = [
             self._tasks.begin(("further", each), self._further(*way, each)) for each, way in self._ways().items()
@@ -144,16 +144,16 @@ class _Inquiry:
         if not holders or not answering(self._asked) <= holders.keys():
             return
         resolved = frozenset[str]().union(*(each.value for each in holders.values() if isinstance(each, Seen)))
-        deadline, told = Deadline.after(1.0), set[str]()
+        deadline, requested = Deadline.after(1.0), set[str]()
         for server_id, answered in self._asked.items():
             if isinstance(answered.jetstream, Missing):
                 continue
             jetstream = answered.jetstream.value
-            unresolved = {each.account for each in jetstream.streams} - resolved - told
+            unresolved = {each.account for each in jetstream.streams} - resolved - requested
             if not unresolved:
                 continue
             tokens = await claims_in_use(self._connections[0], server_id, unresolved, self._reading, deadline)
-            told |= {each.subject for each in tokens}
+            requested |= {each.subject for each in tokens}
             changed = replace(answered.jetstream, value=replace(jetstream, unresolved=tokens))
             self._asked[server_id] = replace(answered, jetstream=changed)
 
@@ -166,18 +166,18 @@ class _Inquiry:
             else reached
         )
 
-    async def _reach_all(self, seconds: float) -> list[_Reached]:
+    async def _connect_all(self, seconds: float) -> list[_Reached]:
         do = self._reading.control.do
         reaching = [
             self._tasks.begin(
-                ("reach", each.address),
-                do(each.who, "logging in", seconds, partial(self._reach, each), partial(_Reached, each)),
+                ("connect", each.address),
+                do(each.who, "logging in", seconds, partial(self._connect_and_query, each), partial(_Reached, each)),
             )
             async for each in self._finder.results()
         ]
         return await asyncio.gather(*reaching)
 
-    async def _reach(self, greeted: ServerAnswers) -> _Reached:
+    async def _connect_and_query(self, greeted: ServerAnswers) -> _Reached:
         deadline = self._reading.pacer.deadline(self._seconds)
         if isinstance(greeted.greeting, Missing):
             return self._failed(greeted, greeted.greeting)
@@ -199,14 +199,14 @@ class _Inquiry:
             self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, Deadline.after(self._seconds)))
         server_id = connection.server_id
 
-        def told(heard: ServerAnswers) -> None:
+        def on_answers(heard: ServerAnswers) -> None:
             self._hear(server_id, replace(heard, address=greeted.address, directory=greeted.directory))
 
         by_way = self._tasks.has(("server", server_id))
-        answers = await self._asking(connection, server_id, deadline, told, greeted.who)
+        answers = await self._asking(connection, server_id, deadline, on_answers, greeted.who)
         if by_way and isinstance(answers.server, Missing):
             # the server that it was asked by way of lost its route to it
-            answers = await ask(connection, server_id, self._reading, deadline, told, greeted.who)
+            answers = await ask(connection, server_id, self._reading, deadline, on_answers, greeted.who)
         self._asked[server_id] = answers
         return _Reached(greeted, connection, answers)
 
@@ -215,7 +215,7 @@ class _Inquiry:
         return _Reached(greeted, why)
 
     def _asking(
-        self, way: Connection, server_id: str, deadline: Deadline, tell: Told, who: str = ""
+        self, way: Connection, server_id: str, deadline: Deadline, tell: AnswersCallback, who: str = ""
     ) -> asyncio.Task[ServerAnswers]:
         """Ask a server once, whichever way is open first."""
         return self._tasks.begin(("server", server_id), ask(way, server_id, self._reading, deadline, tell, who))

@@ -243,8 +243,8 @@ def _refusal(error: BaseException, address: str, credentials: Credentials) -> Mi
 
 
 def _unverified(error: ssl.SSLCertVerificationError, credentials: Credentials) -> str:
-    told = error.verify_message.lower().rstrip(".")
-    why = f"the certificate is not trusted: {told}"
+    text = error.verify_message.lower().rstrip(".")
+    why = f"the certificate is not trusted: {text}"
     if error.verify_code in _NO_ISSUER:
         authority = credentials.tls.authority
         return f"{why}; " + (f"{authority} did not sign it" if authority else "use --tlsca FILE for its CA certificate")
@@ -346,8 +346,8 @@ class Connection:
         else:
             if envelope.data is not None:
                 return Seen(understand(envelope.data), endpoint)
-            told = f"an error: {envelope.error.description}" if envelope.error else "no data"
-            missing = Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, told)
+            text = f"an error: {envelope.error.description}" if envelope.error else "no data"
+            missing = Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, text)
         return missing
 
     def _not_system(self) -> Missing:

@@ -86,8 +86,8 @@ async def account_connections(
     """
 
     def read(reply: bytes) -> tuple[str, tuple[tuple[str, int], ...]]:
-        told = msgspec.json.decode(reply, type=_Statistics)
-        return told.server.id, told.data.connections if told.data else ()
+        response = msgspec.json.decode(reply, type=_Statistics)
+        return response.server.id, response.data.connections if response.data else ()
 
     idle = {key for key, each in asked.items() if isinstance(each.server, Seen) and not each.server.value.connections}
     found = await _ask_all("$SYS.REQ.ACCOUNT.PING.STATZ", read, connections, asked, seconds, {*known, *idle})
@@ -100,10 +100,10 @@ async def claims_in_use(
     """Ask a server for the JWTs that it uses for accounts: it keeps them after the resolvers have removed them."""
     found = []
     for account in sorted(accounts)[:UNRESOLVED]:
-        told = await connection.ask(
+        response = await connection.ask(
             server_id, "ACCOUNTZ", _Accountz, lambda answer: answer.account_detail, deadline, account=account
         )
-        token = reading.token(told.value.jwt) if isinstance(told, Seen) and told.value is not None else None
+        token = reading.token(response.value.jwt) if isinstance(response, Seen) and response.value is not None else None
         if isinstance(token, Token) and token.subject == account:
             found.append(token)
     return tuple(found)
@@ -153,10 +153,10 @@ async def _broadcast(
     def enough(replies: list[bytes]) -> bool:
         if replies:
             try:
-                server_id, told = read(replies[-1])
+                server_id, response = read(replies[-1])
             except NOT_JSON:
                 return False
-            found[server_id] = told
+            found[server_id] = response
         return wanted <= found.keys()
 
     # a server behind a cut route is silent here, and is asked by its own connection afterwards

@@ -47,7 +47,7 @@ _CLOSED = 1
 _MOST_HEALTH_CHECKS = 3
 _APPLIES_WITHIN = 2.0
 """Seconds within which a server applies at least one change to streams, of those that it knows."""
-_BETWEEN_LOOKS = 0.2
+_RETRY_PAUSE = 0.2
 
 
 class Way(Protocol):
@@ -163,7 +163,7 @@ async def _meta_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[
         first = first or group
         is_stuck = group.applied < group.committed and group.applied == first.applied
         if is_stuck and time.monotonic() < until:
-            await asyncio.sleep(_BETWEEN_LOOKS)
+            await asyncio.sleep(_RETRY_PAUSE)
             continue
         stuck = group.committed - group.applied if is_stuck else 0
         return Seen(replace(answers.meta_group(group), stuck_changes=stuck), found.where)

@@ -36,7 +36,7 @@ class TlsStream:
         """Take over a connection; ``own`` are a certificate and its key, for servers that ask for them."""
         self._reader, self._writer = reader, writer
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = _looking(own).wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
+        self._tls = _unverified_context(own).wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
 
     async def handshake(self) -> bytes:
         """Return the certificate of the other side in DER. Raises ``OSError`` (``ssl.SSLError`` is one)."""
@@ -75,7 +75,7 @@ class TlsStream:
 
 
 @cache
-def _looking(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
+def _unverified_context(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

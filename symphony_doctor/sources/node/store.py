@@ -204,7 +204,7 @@ class StoreDirectory(PartialRead):
             streams = self._account(mine, account)
             if streams is not None:
                 self._found[account] = streams
-        self._look_again()
+        self._reread_broken()
 
     def _compare_mounts(self) -> None:
         """Compare the disk that the store is on with the one that it has after the next start of the machine."""
@@ -300,7 +300,7 @@ class StoreDirectory(PartialRead):
         mine.since = None
         return iter(sorted(found, key=attrgetter("name")))
 
-    def _look_again(self) -> None:
+    def _reread_broken(self) -> None:
         """Look once more at what is broken: a server writes over a meta.inf, and for a moment it is empty or short.
 
         What is gone by then, and what is broken in another way, is being made or removed: nothing is said of it.

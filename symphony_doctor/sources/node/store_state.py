@@ -460,7 +460,7 @@ async def with_unused(
 ) -> list[NodeFiles]:
     """Look at the stores that logs name and nats.config does not: the streams may be there."""
 
-    async def looked(node: NodeFiles) -> NodeFiles:
+    async def with_logged_stores(node: NodeFiles) -> NodeFiles:
         paths = _logged_stores(node)
         if not paths or isinstance(node.store, Missing):
             return node
@@ -474,7 +474,7 @@ async def with_unused(
         store = node.store.value
         return replace(node, store=Seen(replace(store, unused=(*store.unused, *found)), node.store.where))
 
-    return list(await asyncio.gather(*map(looked, nodes)))
+    return list(await asyncio.gather(*map(with_logged_stores, nodes)))
 
 
 def _logged_stores(node: NodeFiles) -> tuple[str, ...]:

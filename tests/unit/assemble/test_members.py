@@ -282,7 +282,7 @@ def test_of_two_servers_with_one_name_each_is_the_node_of_its_directory() -> Non
     """nats.config of node2 has its own name again, and the server still runs as node1."""
     observed: list[Observation] = []
     for node in builder.nodes():
-        told = node.jetstream.get()
+        reported = node.jetstream.get()
         store = replace(node.store.get(), path=f"/{node.name}/storage/jetstream")
         greeting, server = node.greeting.get(), node.server.get()
         name = "node1" if node.name == "node2" else node.name
@@ -293,7 +293,7 @@ def test_of_two_servers_with_one_name_each_is_the_node_of_its_directory() -> Non
                 address="first:4222" if node.name == "node2" else f"{node.name}:4222",
                 greeting=Seen(replace(greeting, server_name=name), ""),
                 server=Seen(replace(server, server_name=name), ""),
-                jetstream=Seen(replace(told, store_dir=store.path), ""),
+                jetstream=Seen(replace(reported, store_dir=store.path), ""),
             ),
         ]
     made = builder.assembled(observed)

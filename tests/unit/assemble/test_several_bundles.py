@@ -43,7 +43,7 @@ def test_an_address_that_one_of_them_cannot_reach_is_unreachable_and_still_that_
 
 
 def test_what_one_of_them_was_told_of_all_accounts_is_believed() -> None:
-    told = ResolverPack(Seen((token("account", SYSTEM, OPERATOR),), "CLAIMS.PACK"))
-    packs = (ResolverPack(Missing(State.TIMED_OUT, "no answer")), told)
+    reported = ResolverPack(Seen((token("account", SYSTEM, OPERATOR),), "CLAIMS.PACK"))
+    packs = (ResolverPack(Missing(State.TIMED_OUT, "no answer")), reported)
     snapshots = {assemble([*files(), *order], NOW, Scope()) for order in itertools.permutations(packs)}
-    assert snapshots == {assemble([*files(), told], NOW, Scope())}
+    assert snapshots == {assemble([*files(), reported], NOW, Scope())}

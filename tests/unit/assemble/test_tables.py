@@ -63,8 +63,11 @@ def test_a_stream_that_was_deleted_while_a_node_was_down(others: tuple[str, ...]
         left = tuple(each for each in node.stream_directories.get() if each.name != gone.name)
         jetstream = node.jetstream.get()
         states = tuple(each for each in jetstream.streams if each.config.name != gone.name)
-        told = answers(node, jetstream=Seen(replace(jetstream, streams=states), "JSZ"))
-        return [files(node, stream_directories=Seen(left, "storage")), told if node.name in others else silent(node)]
+        reported = answers(node, jetstream=Seen(replace(jetstream, streams=states), "JSZ"))
+        return [
+            files(node, stream_directories=Seen(left, "storage")),
+            reported if node.name in others else silent(node),
+        ]
 
     cluster = assembled([files(two), silent(two), *without(one), *without(three)])
     assert (gone.name in {stream.name for stream in cluster.streams}) is there

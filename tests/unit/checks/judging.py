@@ -79,12 +79,12 @@ def with_streams(cluster: Cluster, change: Callable[[str, StreamState], StreamSt
 
     nodes: list[Node] = []
     for node in cluster.nodes:
-        told = jetstream_of(cluster, node.name)
-        streams = tuple(new for old in told.streams if (new := change(node.name, old)) is not None)
+        reported = jetstream_of(cluster, node.name)
+        streams = tuple(new for old in reported.streams if (new := change(node.name, old)) is not None)
         nodes.append(
             replace(
                 node,
-                jetstream=Seen(replace(told, streams=streams), "JSZ"),
+                jetstream=Seen(replace(reported, streams=streams), "JSZ"),
                 streams=Seen(tuple(HeldStream(each.account, each.config, each) for each in streams), "JSZ"),
             )
         )

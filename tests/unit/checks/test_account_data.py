@@ -63,13 +63,13 @@ def test_ac005_one_finding_for_an_account_on_several_nodes() -> None:
 def test_ac005_looks_first_and_deletes_through_the_servers() -> None:
     """The account may have expired: its data is needed then. Deleted directories come back as errors."""
     cluster = with_store(with_store(healthy(), "node1", GONE), "node3", GONE)
-    look, purge = judge("AC005", cluster).findings[0].remedies
-    assert [command for command in look.lines if "streams" in command] == [
+    inspection, purge = judge("AC005", cluster).findings[0].remedies
+    assert [command for command in inspection.lines if "streams" in command] == [
         f"ls -l /node1/storage/jetstream/{GONE}/streams",
         f"ls -l /node3/storage/jetstream/{GONE}/streams",
     ]
-    assert (look.risk, purge.risk) == (Risk.DISRUPTIVE, Risk.DESTRUCTIVE)
-    assert not [command for command in look.lines if "rm " in command]
+    assert (inspection.risk, purge.risk) == (Risk.DISRUPTIVE, Risk.DESTRUCTIVE)
+    assert not [command for command in inspection.lines if "rm " in command]
     assert purge.lines == (f"nats req '$JS.API.ACCOUNT.PURGE.{GONE}' ''",)
 
 

@@ -26,8 +26,8 @@ def connected(**clients: int | None) -> Cluster:
         node = cluster.node(name)
         assert node is not None
         assert isinstance(node.server, Seen)
-        told = None if count is None else ((USER, count),)
-        server = replace(node.server, value=replace(node.server.value, account_connections=told))
+        reported = None if count is None else ((USER, count),)
+        server = replace(node.server, value=replace(node.server.value, account_connections=reported))
         cluster = changed(cluster, name, server=server)
     return cluster
 

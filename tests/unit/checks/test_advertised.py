@@ -31,8 +31,8 @@ def greeting(cluster: Cluster, **urls: tuple[str, ...]) -> Cluster:
     for name, each in urls.items():
         node = cluster.node(name)
         assert node is not None
-        told = replace(node.greeting.get(), connect_urls=each)
-        cluster = changed(cluster, name, greeting=Seen(told, "INFO"))
+        advertised = replace(node.greeting.get(), connect_urls=each)
+        cluster = changed(cluster, name, greeting=Seen(advertised, "INFO"))
     return cluster
 
 

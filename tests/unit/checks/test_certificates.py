@@ -86,8 +86,8 @@ def test_sv003_fault_one_finding_a_certificate() -> None:
 
 def test_sv003_fault_by_the_servers_word() -> None:
     """Where the port could not be reached, the end that the server tells of is enough."""
-    told = Certificate("", "", None, None, NOW + 3 * DAY)
-    cluster = shown(entry(told), entry(told, Port.ROUTE))
+    reported = Certificate("", "", None, None, NOW + 3 * DAY)
+    cluster = shown(entry(reported), entry(reported, Port.ROUTE))
     assert found(cluster) == [(("node2",), Severity.WARNING)] * 2
     assert {finding.subject for finding in judge("SV003", cluster).findings} == {
         Subject("node", "node2/client"), Subject("node", "node2/route"),

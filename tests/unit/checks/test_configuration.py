@@ -186,9 +186,9 @@ def test_cf002_fault_each_way_has_its_remedy() -> None:
     assert node is not None
     assert isinstance(node.nats_config, Seen)
     off = Seen(replace(node.nats_config.value, jetstream=None), "nats.config")
-    told = Seen(replace(jetstream_of(cluster, "node2"), enabled=False), "JSZ")
+    reported = Seen(replace(jetstream_of(cluster, "node2"), enabled=False), "JSZ")
     cluster = changed(
-        cluster, "node2", nats_config=off, jetstream=told, jetstream_enabled=Seen(value=False, where="nats.config")
+        cluster, "node2", nats_config=off, jetstream=reported, jetstream_enabled=Seen(value=False, where="nats.config")
     )
     in_the_file = only("CF002", cluster)
     assert in_the_file.detail == "node2 has no stream replicas and does not count toward the quorum."
@@ -220,9 +220,9 @@ def test_cf001_fault_in_what_the_file_says() -> None:
     config = replace(node.nats_config.value, problems=problems)
     finding = only("CF001", changed(cluster, "node2", nats_config=Seen(config, config.path)))
     assert finding.detail == "n/nats.config:3:1: no number."
-    correct, look = finding.remedies
+    correct, inspection = finding.remedies
     assert correct.title == "Edit nats.config on node2: correct line 3. Then restart Symphony there"
-    assert look.lines[0] == "ls -l n/nats.config"
+    assert inspection.lines[0] == "ls -l n/nats.config"
 
 
 def test_cf001_fault_in_an_included_file() -> None:

@@ -80,8 +80,8 @@ def test_co001_absent_in_a_healthy_cluster() -> None:
 def test_co002_fault_no_leader() -> None:
     """All servers that have it report it, and none knows its leader."""
     cluster = having(replace(BILLING, leader=""))
-    told = replace(jetstream_of(cluster, "node1"), consumers=(replace(BILLING, leader=""),))
-    finding = only("CO002", changed(cluster, "node1", jetstream=Seen(told, "JSZ")))
+    reported = replace(jetstream_of(cluster, "node1"), consumers=(replace(BILLING, leader=""),))
+    finding = only("CO002", changed(cluster, "node1", jetstream=Seen(reported, "JSZ")))
     assert finding.title == "Consumer billing of stream ORDERS has no leader"
     assert finding.nodes == ("node1", "node2")
     assert finding.remedies[0].title.startswith("Check whether the consumer has a leader now")

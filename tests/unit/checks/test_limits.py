@@ -172,8 +172,8 @@ def reserving(node: str, limit: int) -> Cluster:
         return replace(state, config=replace(state.config, settings=settings))
 
     cluster = with_streams(healthy(3), change)
-    told = jetstream_of(cluster, node)
-    return changed(cluster, node, jetstream=Seen(replace(told, max_storage=limit, reserved_storage=limit), "JSZ"))
+    reported = jetstream_of(cluster, node)
+    return changed(cluster, node, jetstream=Seen(replace(reported, max_storage=limit, reserved_storage=limit), "JSZ"))
 
 
 def test_js009_names_the_largest_reservation() -> None:
@@ -186,8 +186,8 @@ def reporting(limits: dict[str, int]) -> Cluster:
     """Let the servers report their limits on disk, and no file tell them."""
     cluster = without(healthy(3), Kind.NATS_CONFIG)
     for node, limit in limits.items():
-        told = replace(jetstream_of(cluster, node), max_storage=limit)
-        cluster = changed(cluster, node, jetstream=Seen(told, "JSZ"))
+        reported = replace(jetstream_of(cluster, node), max_storage=limit)
+        cluster = changed(cluster, node, jetstream=Seen(reported, "JSZ"))
     return cluster
 
 

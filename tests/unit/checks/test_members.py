@@ -23,9 +23,11 @@ def without_peer(name: str) -> Cluster:
 
     cluster = with_streams(healthy(), change)
     for node in cluster.nodes:
-        told = jetstream_of(cluster, node.name)
+        reported = jetstream_of(cluster, node.name)
         replicas = tuple(Replica(each, current=True, offline=False, active=0.1, lag=0) for each in ("node2",))
-        cluster = changed(cluster, node.name, jetstream=Seen(replace(told, meta=MetaView("node1", 2, replicas)), "JSZ"))
+        cluster = changed(
+            cluster, node.name, jetstream=Seen(replace(reported, meta=MetaView("node1", 2, replicas)), "JSZ")
+        )
     return cluster
 
 

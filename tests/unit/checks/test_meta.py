@@ -14,9 +14,9 @@ from .judging import jetstream_of, only, silent, skipped
 
 
 def following(cluster: Cluster, node: str, leader: str) -> Cluster:
-    told = jetstream_of(cluster, node)
-    assert told.meta is not None
-    return changed(cluster, node, jetstream=Seen(replace(told, meta=replace(told.meta, leader=leader)), "JSZ"))
+    reported = jetstream_of(cluster, node)
+    assert reported.meta is not None
+    return changed(cluster, node, jetstream=Seen(replace(reported, meta=replace(reported.meta, leader=leader)), "JSZ"))
 
 
 def started(cluster: Cluster, node: str, seconds_ago: float) -> Cluster:

@@ -90,8 +90,8 @@ def idle(*, mirror: str = "KV_absent", messages: int = 0, settings: tuple[tuple[
 
 def test_js008_fault_an_empty_mirror_of_nothing_can_be_deleted() -> None:
     """The origin does not exist, and the mirror is empty."""
-    look, delete = only("JS008", idle()).remedies
-    assert look.lines[0].startswith("nats stream info ")
+    inspection, delete = only("JS008", idle()).remedies
+    assert inspection.lines[0].startswith("nats stream info ")
     assert delete.title.startswith("If KV_absent is no longer needed, delete its empty mirror")
     assert delete.lines == (f"nats stream rm {ROLES} -f",)
 

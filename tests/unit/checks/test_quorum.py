@@ -219,10 +219,10 @@ def with_removed(cluster: Cluster, *removed: str) -> Cluster:
     """Let every server count peers that no node is: nodes that were stopped and taken out of the routes."""
     gone = tuple(Replica(each, current=False, offline=True, active=900, lag=0, peer=peer_id(each)) for each in removed)
     for node in cluster.nodes:
-        told = node.jetstream.get()
-        assert told.meta is not None
-        meta = replace(told.meta, size=told.meta.size + len(gone), replicas=(*told.meta.replicas, *gone))
-        cluster = changed(cluster, node.name, jetstream=Seen(replace(told, meta=meta), "JSZ"))
+        reported = node.jetstream.get()
+        assert reported.meta is not None
+        meta = replace(reported.meta, size=reported.meta.size + len(gone), replicas=(*reported.meta.replicas, *gone))
+        cluster = changed(cluster, node.name, jetstream=Seen(replace(reported, meta=meta), "JSZ"))
     return cluster
 
 
@@ -239,13 +239,13 @@ def test_qu001_fault_removed_peers_are_known_from_a_follower_too() -> None:
     cluster = down(with_removed(healthy(3), "node4", "node5"), "node1")
     cluster = changed(cluster, "node1", jetstream=Missing(State.UNREACHABLE, "node1 is down"))
     for name, leader in (("node2", ""), ("node3", "node2")):
-        told = jetstream_of(cluster, name)
-        assert told.meta is not None
+        reported = jetstream_of(cluster, name)
+        assert reported.meta is not None
         others = tuple(
             Replica(each, current=False, offline=each != "node2", active=20, lag=0, peer=peer_id(each))
             for each in ("node1", "node2", "node4", "node5")
         )
-        cluster = changed(cluster, name, jetstream=Seen(replace(told, meta=MetaView(leader, 5, others)), "JSZ"))
+        cluster = changed(cluster, name, jetstream=Seen(replace(reported, meta=MetaView(leader, 5, others)), "JSZ"))
     assert "Removed nodes node4 and node5 still count as peers" in only("QU001", cluster).detail
 
 

@@ -414,8 +414,8 @@ def listens_on_its_name(*, dialled: bool) -> Cluster:
         ]
         cluster = with_routes(cluster, name, *routes)
         open_ = node_of(cluster, name).routes.get()
-        told = tuple(replace(each, configured=dialled) if each.remote_name == "node2" else each for each in open_)
-        cluster = changed(cluster, name, routes=Seen(told, "ROUTEZ"))
+        reported = tuple(replace(each, configured=dialled) if each.remote_name == "node2" else each for each in open_)
+        cluster = changed(cluster, name, routes=Seen(reported, "ROUTEZ"))
     return cluster
 
 

@@ -30,9 +30,9 @@ def not_loaded(account: str) -> Cluster:
     """Let no server list an account and its streams."""
     cluster = with_streams(healthy(3), lambda _, stream: None if stream.account == account else stream)
     for node in cluster.nodes:
-        told = jetstream_of(cluster, node.name)
-        listed = tuple(each for each in told.accounts if each != account)
-        cluster = changed(cluster, node.name, jetstream=Seen(replace(told, accounts=listed), "JSZ"))
+        reported = jetstream_of(cluster, node.name)
+        listed = tuple(each for each in reported.accounts if each != account)
+        cluster = changed(cluster, node.name, jetstream=Seen(replace(reported, accounts=listed), "JSZ"))
     return cluster
 
 
@@ -85,8 +85,8 @@ def test_ac008_no_resolver_has_the_jwt() -> None:
 def test_ac008_tells_that_the_jwt_has_expired() -> None:
     cluster = forgotten(USER)
     expired = token("account", USER, OPERATOR, expires_at=int(NOW) - 7200)
-    told = replace(jetstream_of(cluster, "node1"), unresolved=(expired,))
-    finding = only("AC008", changed(cluster, "node1", jetstream=Seen(told, "JSZ")))
+    reported = replace(jetstream_of(cluster, "node1"), unresolved=(expired,))
+    finding = only("AC008", changed(cluster, "node1", jetstream=Seen(reported, "JSZ")))
     assert finding.title.endswith("(alice) expired 2 hours ago")
     assert "Reissue" in finding.remedies[0].title
 

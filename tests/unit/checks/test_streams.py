@@ -20,12 +20,12 @@ def plus(cluster: Cluster, state: StreamState, *, directories: tuple[str, ...] |
     """Add a stream to the servers of its members, and its directory to them or to the nodes named."""
     members = {state.leader, *(replica.name for replica in state.replicas)}
     for node in cluster.nodes:
-        told = jetstream_of(cluster, node.name)
+        reported = jetstream_of(cluster, node.name)
         if node.name in members:
-            streams = (*told.streams, state)
+            streams = (*reported.streams, state)
             held = tuple(HeldStream(each.account, each.config, each) for each in streams)
             cluster = changed(
-                cluster, node.name, jetstream=Seen(replace(told, streams=streams), "JSZ"), streams=Seen(held, "JSZ")
+                cluster, node.name, jetstream=Seen(replace(reported, streams=streams), "JSZ"), streams=Seen(held, "JSZ")
             )
         if state.config.is_file and node.name in (members if directories is None else directories):
             cluster = with_directory(

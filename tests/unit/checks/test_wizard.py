@@ -103,8 +103,8 @@ def test_id004_fault_two_nodes_of_one_identity_with_as_much_data_agree() -> None
 def test_id004_fault_decided_by_what_the_servers_hold() -> None:
     """Without the directories a server's own list tells how much data a node would lose."""
     cluster = without(wizard(wizard(healthy(2), "node1", "X"), "node2", "Y"), Kind.STREAM_DIRECTORIES)
-    told = cluster.nodes[0].jetstream.get()
-    fewer = Seen(replace(told, streams=told.streams[:1]), "JSZ")
+    reported = cluster.nodes[0].jetstream.get()
+    fewer = Seen(replace(reported, streams=reported.streams[:1]), "JSZ")
     finding = only("ID004", changed(cluster, "node1", jetstream=fewer))
     assert "Keep the identity of node2, which has the most data (4 streams)" in finding.detail
 

@@ -54,8 +54,8 @@ def claims(text: str) -> dict[str, Any]:
 @pytest.mark.parametrize("which", ["its own", "a signing key's"])
 def test_a_user_is_made_of_a_seed_that_the_account_lists(tmp_path: Path, which: str) -> None:
     seed = IDENTITY.symphony.seed if which == "its own" else IDENTITY.symphony_signing_seed
-    reach = RepairAccess({}, {"node1": tmp_path})
-    login = asyncio.run(log_in(Access(KEY, SUBJECTS), reach, cluster_with(tmp_path, seed), time.time()))
+    repair_access = RepairAccess({}, {"node1": tmp_path})
+    login = asyncio.run(log_in(Access(KEY, SUBJECTS), repair_access, cluster_with(tmp_path, seed), time.time()))
     assert login.made is not None
     user, said = jwt.decode(login.made.jwt, kind="user"), claims(login.made.jwt)
     assert user.signature_valid
@@ -72,9 +72,9 @@ def test_a_user_is_made_of_a_seed_that_the_account_lists(tmp_path: Path, which: 
 def test_the_seed_of_a_node_on_another_host_is_read_there(tmp_path: Path) -> None:
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, "")
     cluster = cluster_with(tmp_path, IDENTITY.symphony.seed)
-    reach = RepairAccess({}, {}, remote={"node1": shell})
-    assert reach.can(KEY, cluster)
-    login = asyncio.run(log_in(Access(KEY, SUBJECTS), reach, cluster, time.time()))
+    repair_access = RepairAccess({}, {}, remote={"node1": shell})
+    assert repair_access.can(KEY, cluster)
+    login = asyncio.run(log_in(Access(KEY, SUBJECTS), repair_access, cluster, time.time()))
     assert login.made is not None
     assert jwt.decode(login.made.jwt, kind="user").issuer == KEY
 

@@ -44,7 +44,7 @@ def report(*findings: ReportedFinding) -> Report:
 
 def walk(
     folder: Path,
-    looks: list[Report],
+    reports: list[Report],
     apply: Callable[[Step, ActionIO], Awaitable[str]],
     *,
     waits: bool = False,
@@ -58,16 +58,16 @@ def walk(
         return (Step("x.repair", chosen, parameters["name"], "", (), risk, waits=waits),)
 
     action = Action("x.repair", "x", step, apply, why_no_undo="a test")  # type: ignore[arg-type]
-    reach = RepairAccess({}, {})
-    plan = make_plan("p", looks[0], CLUSTER, [action], reach)
-    left = looks[1:] or looks[:]
+    repair_access = RepairAccess({}, {})
+    plan = make_plan("p", reports[0], CLUSTER, [action], repair_access)
+    left = reports[1:] or reports[:]
 
-    async def look() -> Diagnosis:
+    async def rediagnose() -> Diagnosis:
         return Diagnosis(CLUSTER, left.pop(0) if len(left) > 1 else left[0])
 
     journal = Journal(folder, lambda _: ())
     executor = Executor(
-        {"x.repair": action}, reach, journal, look, lambda _: None, lambda _: None, seconds=1, settle=0.1
+        {"x.repair": action}, repair_access, journal, rediagnose, lambda _: None, lambda _: None, seconds=1, settle=0.1
     )
     chosen = frozenset(each.id for each in plan.steps) if agreed else frozenset[str]()
     return asyncio.run(executor.carry_out(plan, chosen))

@@ -36,7 +36,7 @@ def test_the_plan_counts_reservations_as_the_version_of_the_server_does(
         return 0
 
     monkeypatch.setattr(join_plan, "_primary", primary)
-    for name in ("_look", "_must_be_adoptable", "_must_have_space"):
+    for name in ("_snapshot", "_must_be_adoptable", "_must_have_space"):
         monkeypatch.setattr(join_plan, name, nothing)
     monkeypatch.setattr(join_plan, "refilled", lambda _: ())
     monkeypatch.setattr(Room, "of_cluster", lambda _: room)

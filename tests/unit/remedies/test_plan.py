@@ -44,7 +44,7 @@ from tests.unit.edits import edited, other_cluster_name
 
 ACTIONS = load_actions([Provider("symphony_doctor.remedies.actions", "here")])
 GIVEN = {account: Credentials(label="a test") for account in (SYSTEM, SYMPHONY, USER)}
-REACH = RepairAccess(GIVEN, {name: Path(f"/{name}") for name in ("node1", "node2", "node3")})
+REPAIR_ACCESS = RepairAccess(GIVEN, {name: Path(f"/{name}") for name in ("node1", "node2", "node3")})
 
 
 def limited(cluster: Cluster, max_file: int = -1) -> Cluster:
@@ -54,14 +54,14 @@ def limited(cluster: Cluster, max_file: int = -1) -> Cluster:
     return replace(cluster, accounts=tuple(accounts))
 
 
-def plan(cluster: Cluster, reach: RepairAccess = REACH, max_file: int = -1) -> Plan:
+def plan(cluster: Cluster, repair_access: RepairAccess = REPAIR_ACCESS, max_file: int = -1) -> Plan:
     report = diagnose(installed_checks(), cluster)
-    return make_plan("p", report, limited(cluster, max_file), ACTIONS.actions.values(), reach)
+    return make_plan("p", report, limited(cluster, max_file), ACTIONS.actions.values(), repair_access)
 
 
 def steps(action: str, cluster: Cluster, **parameters: str) -> tuple[Step, ...] | Refusal:
     remedy = Remedy("", (), action=action, parameters=tuple(parameters.items()))
-    return steps_of(remedy, cluster, ACTIONS.actions, REACH, {})
+    return steps_of(remedy, cluster, ACTIONS.actions, REPAIR_ACCESS, {})
 
 
 def refused(action: str, cluster: Cluster, **parameters: str) -> str:
@@ -105,8 +105,10 @@ def test_four_times_the_findings_take_four_times_the_work(actions: dict[str, Act
         )
         cluster = limited(replace(cluster, streams=tuple(every)))
         report = diagnose([rule for rule in installed_checks() if rule.code == "JS001"], cluster)
-        reach = RepairAccess({each.key: Credentials(label="a test") for each in cluster.accounts}, REACH.directories)
-        return instructions(lambda: make_plan("p", report, cluster, actions.values(), reach))
+        repair_access = RepairAccess(
+            {each.key: Credentials(label="a test") for each in cluster.accounts}, REPAIR_ACCESS.directories
+        )
+        return instructions(lambda: make_plan("p", report, cluster, actions.values(), repair_access))
 
     (few, one), (many, four) = work(100), work(400)
 
@@ -186,13 +188,13 @@ def test_nothing_but_the_identity_is_repaired_while_identities_differ(action: st
 def test_a_server_that_holds_data_is_never_renamed() -> None:
     rename = {"file": "nats.config", "key": "server_name", "nodes": "node2", "operation": "set", "value": "node9"}
     assert "it would delete its replicas of all streams" in refused("config.set", healthy(), **rename)
-    told = healthy().nodes[1].jetstream.get()
+    reported = healthy().nodes[1].jetstream.get()
     empty = changed(
         healthy(),
         "node2",
         stream_directories=Seen((), "/node2/storage"),
         streams=Seen((), "JSZ"),
-        jetstream=Seen(replace(told, streams=()), "JSZ"),
+        jetstream=Seen(replace(reported, streams=()), "JSZ"),
     )
     assert not isinstance(steps("config.set", empty, **rename), Refusal)
     assert "another node already has the name" in refused("config.set", empty, **{**rename, "value": "node3"})
@@ -317,7 +319,7 @@ def test_of_equal_causes_the_harmless_come_first() -> None:
         replace(found, finding=replace(found.finding, remedies=(Remedy("", (), action=action.name),)))
         for found, action in zip(report.findings, actions, strict=True)
     )
-    made = make_plan("p", replace(report, findings=findings), cluster, actions, REACH)
+    made = make_plan("p", replace(report, findings=findings), cluster, actions, REPAIR_ACCESS)
     assert [each.step.risk for each in made.steps] == [Risk.SAFE, Risk.DISRUPTIVE, Risk.DESTRUCTIVE]
     assert [each.id for each in made.steps] == ["p-1", "p-2", "p-3"]
 
@@ -328,7 +330,7 @@ def test_files_that_were_read_elsewhere_are_not_changed_and_nothing_is_copied_fr
     nodes = (replace(each, directory=place if each.name == away else None) for each in healthy().nodes)
     cluster = with_other_issuer(replace(healthy(), nodes=tuple(nodes)))
     remedy = Remedy("", (), action="config.set", parameters=COPY)
-    here = RepairAccess(GIVEN, {name: path for name, path in REACH.directories.items() if name != away})
+    here = RepairAccess(GIVEN, {name: path for name, path in REPAIR_ACCESS.directories.items() if name != away})
 
     refused = steps_of(remedy, cluster, ACTIONS.actions, here, {})
 
@@ -337,7 +339,7 @@ def test_files_that_were_read_elsewhere_are_not_changed_and_nothing_is_copied_fr
         f"the doctor does not change the files of {away} at {place}. "
         "On that machine, run the commands of the finding, or the doctor"
     )
-    assert not isinstance(steps_of(remedy, cluster, ACTIONS.actions, REACH, {}), Refusal)
+    assert not isinstance(steps_of(remedy, cluster, ACTIONS.actions, REPAIR_ACCESS, {}), Refusal)
 
 
 def test_files_that_nobody_gave_are_asked_for() -> None:
@@ -370,7 +372,7 @@ def test_a_restart_that_would_lose_data_is_refused_as_in_a_report() -> None:
     """node2 leads streams whose directories are gone: its next start could leave a part of them."""
     cluster = changed(with_other_issuer(healthy()), "node1", stream_directories=Seen((), "/node1/storage"))
     remedy = Remedy("", (), action="config.set", parameters=COPY)
-    found = steps_of(remedy, cluster, ACTIONS.actions, REACH, {})
+    found = steps_of(remedy, cluster, ACTIONS.actions, REPAIR_ACCESS, {})
     assert isinstance(found, Refusal)
     assert found.reason.startswith("Do not restart node1 yet: it leads")
 
@@ -383,7 +385,7 @@ def test_the_plan_says_why_a_report_does_not_recommend_a_repair() -> None:
         replace(each, finding=replace(each.finding, remedies=(Remedy(words, (), refused_action="meta.remove-peer"),)))
         for each in report.findings
     )
-    made = make_plan("p", replace(report, findings=findings), cluster, ACTIONS.actions.values(), REACH)
+    made = make_plan("p", replace(report, findings=findings), cluster, ACTIONS.actions.values(), REPAIR_ACCESS)
     assert made.steps == ()
     assert [each.reason for each in made.declined] == [words]
 
@@ -391,7 +393,7 @@ def test_the_plan_says_why_a_report_does_not_recommend_a_repair() -> None:
 def test_the_plan_names_the_streams_that_a_step_concerns() -> None:
     """KV_jobs has its only copy on node1."""
     cluster = with_other_issuer(one_replica(healthy()))
-    found = steps_of(Remedy("", (), action="config.set", parameters=COPY), cluster, ACTIONS.actions, REACH, {})
+    found = steps_of(Remedy("", (), action="config.set", parameters=COPY), cluster, ACTIONS.actions, REPAIR_ACCESS, {})
     assert not isinstance(found, Refusal)
     assert found[0].changes[-1] == "cannot be used while the node restarts: KV_jobs"
 

@@ -43,9 +43,9 @@ def test_a_file_of_a_pod_is_changed_where_the_change_lasts(mount: PodMount, expe
         for node in cluster.nodes
     )
     actions = load_actions([Provider("symphony_doctor.remedies.actions", "here")]).actions
-    reach = RepairAccess({}, {node.name: Path("/opt") for node in nodes})
+    repair_access = RepairAccess({}, {node.name: Path("/opt") for node in nodes})
     remedy = Remedy("", (), action="config.set", parameters=COPY)
-    found = steps_of(remedy, replace(cluster, nodes=nodes), actions, reach, {})
+    found = steps_of(remedy, replace(cluster, nodes=nodes), actions, repair_access, {})
     if expected:
         assert isinstance(found, Refusal)
         assert expected in found.reason

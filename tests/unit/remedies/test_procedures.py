@@ -197,19 +197,21 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
     healthy_report = diagnose((), healthy(3))
     finding = Finding("node2 is not a peer", "", Subject("node", "node2"), (), (), ())
     ill = replace(healthy_report, findings=(ReportedFinding("a", "JS018", "x", Severity.ERROR, finding, None, ""),))
-    looks = [ill, healthy_report]
+    reports = [ill, healthy_report]
 
-    async def look() -> Report:
-        return looks.pop(0)
+    async def rediagnose() -> Report:
+        return reports.pop(0)
 
     def record(_: Mapping[str, object]) -> None:
         raise AssertionError
 
-    hands = StepIO(None, record=record, copy=lambda _: tmp_path, folders=(), mark="s-1", seconds=1.0, diagnose=look)
+    action_io = StepIO(
+        None, record=record, copy=lambda _: tmp_path, folders=(), mark="s-1", seconds=1.0, diagnose=rediagnose
+    )
     step = planned(Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m")))
     assert step.changes == ("wait up to 6m until JS018 finds no problem",)
-    run(procedure.apply(step, hands))
-    assert looks == []
+    run(procedure.apply(step, action_io))
+    assert reports == []
 
 
 @pytest.mark.parametrize(

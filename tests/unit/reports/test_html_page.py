@@ -65,7 +65,7 @@ def test_the_headline_is_that_of_the_terminal(report: Report) -> None:
 
 
 @pytest.mark.parametrize(
-    ("report", "mark", "look"),
+    ("report", "mark", "style"),
     [
         (scenes.healthy(), "✔", "healthy"),
         (scenes.skipped(), "?", "unproven"),
@@ -73,11 +73,11 @@ def test_the_headline_is_that_of_the_terminal(report: Report) -> None:
         (builder.report(*builder.wizard()), "✖", "critical"),
     ],
 )
-def test_the_headline_looks_like_what_it_says(report: Report, mark: str, look: str) -> None:
+def test_the_headline_looks_like_what_it_says(report: Report, mark: str, style: str) -> None:
     (headline,) = page.read(report).xpath("//h1")
 
     assert page.words(headline).startswith(mark)
-    assert headline.get("class") == f"verdict {look}"
+    assert headline.get("class") == f"verdict {style}"
 
 
 def test_what_takes_something_from_the_verdict_stands_beneath_it() -> None:

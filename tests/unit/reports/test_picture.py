@@ -150,9 +150,9 @@ def test_since_when_is_told_as_the_logs_know_it() -> None:
         moment(MomentKind.ROUTE, AT - 57, is_over=True),
     )
     seen = replace(cluster(2, states=(NodeState.UP, NodeState.DOWN)), moments=moments)
-    told = [each for each in lines_of(seen) if each.startswith("Log of")]
+    log_lines = [each for each in lines_of(seen) if each.startswith("Log of")]
 
-    assert told == [
+    assert log_lines == [
         "Log of node2: server shut down cleanly 2026-01-02 03:03:05 UTC, 60 s before this report",
         "Log of node1: quorum lost 2026-01-02 03:03:07 UTC, 58 s before this report",
     ]

@@ -123,10 +123,10 @@ def test_a_store_that_does_not_answer_costs_the_deadline_and_no_more(
 
 
 def test_the_process_gets_no_secret(node: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    told = tmp_path / "told"
-    told.write_text(f'#!/bin/sh\necho "$*" > {tmp_path}/given; env >> {tmp_path}/given\n')
-    told.chmod(0o755)
-    monkeypatch.setattr(sys, "executable", str(told))
+    marker = tmp_path / "told"
+    marker.write_text(f'#!/bin/sh\necho "$*" > {tmp_path}/given; env >> {tmp_path}/given\n')
+    marker.chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(marker))
     monkeypatch.setenv("NATS_PASSWORD", "hunter22horse")
     read(FilesAhead(LOCAL), node / "jetstream")
     given = (tmp_path / "given").read_text()

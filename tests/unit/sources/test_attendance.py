@@ -20,13 +20,13 @@ class Listener:
     """Writes down what it is told, and sets ``stop`` at something that begins."""
 
     def __init__(self, stop_at: str = "", stop: asyncio.Event | None = None) -> None:
-        self.told: list[tuple[str, str, str]] = []
+        self.events: list[tuple[str, str, str]] = []
         self.files: dict[str, int] = {}
         self._stop_at = stop_at
         self._stop = stop
 
     def begins(self, who: str, what: str, seconds: float = 0.0) -> None:  # noqa: ARG002 - the protocol's
-        self.told.append(("begins", who, what))
+        self.events.append(("begins", who, what))
         if self._stop is not None and what == self._stop_at:
             self._stop.set()
 
@@ -35,7 +35,7 @@ class Listener:
         self.files[who] = files
 
     def ends(self, who: str, what: str) -> None:
-        self.told.append(("ends", who, what))
+        self.events.append(("ends", who, what))
 
     def finds(self, server: object, routes: object) -> None:
         pass
@@ -64,7 +64,7 @@ def test_work_is_told_of_and_its_result_is_returned() -> None:
         )
 
         assert done == "there"
-        assert listener.told == [("begins", "node1", "reading"), ("ends", "node1", "reading")]
+        assert listener.events == [("begins", "node1", "reading"), ("ends", "node1", "reading")]
 
 
 def test_an_interrupt_ends_work_and_gives_what_stands_instead() -> None:
@@ -87,7 +87,7 @@ def test_after_an_interrupt_nothing_is_begun() -> None:
         stop.set()
         return await ProgressControl(listener, stop).do(
             "node1", "x", 1.0, partial(value, ""), lambda missing: missing
-        ), listener.told
+        ), listener.events
 
     assert asyncio.run(interrupted()) == (INTERRUPTED, [])
 
@@ -151,9 +151,9 @@ def test_progress_names_the_directory_that_an_address_is_of(tmp_path: Path) -> N
     )
     gathered(request)
 
-    begun = {(who, what) for kind, who, what in listener.told if kind == "begins"}
+    begun = {(who, what) for kind, who, what in listener.events if kind == "begins"}
     assert {(node.place, "reading files"), (node.place, "connecting"), ("127.0.0.1:2", "connecting")} <= begun
-    ended = {(who, what) for kind, who, what in listener.told if kind == "ends"}
+    ended = {(who, what) for kind, who, what in listener.events if kind == "ends"}
     assert ended == begun
 
 

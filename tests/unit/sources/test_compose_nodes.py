@@ -235,7 +235,7 @@ def test_what_is_elsewhere_in_the_container(place: Place) -> None:
     assert container.outside("../symphony/./accounts", node) == node / "accounts"
     for path in ("/lost/x", "/var/lib/nats"):
         assert isinstance(container.outside(path, node), Missing)
-    assert "volume myproject_lost is not in /var/lib/docker/volumes; docker is not installed" in search.told[0]
+    assert "volume myproject_lost is not in /var/lib/docker/volumes; docker is not installed" in search.notices[0]
 
 
 def program(folder: Path, script: str) -> Docker:
@@ -267,8 +267,8 @@ def test_docker_that_is_of_no_use(script: str, words: str, place: Place, tmp_pat
     place.write("services: {symphony: {volumes: ['data:/d']}}\nvolumes: {data: }\n")
     search = place.find(docker=program(tmp_path / "bin", script))
     assert search.found == []
-    assert words in "\n".join(search.looked)
-    assert "x1" not in "\n".join(search.looked)
+    assert words in "\n".join(search.searched)
+    assert "x1" not in "\n".join(search.searched)
 
 
 def test_docker_tells_which_project_runs(place: Place, tmp_path: Path) -> None:
@@ -284,7 +284,7 @@ def test_files_that_refer_to_others_are_resolved_by_docker(place: Place, tmp_pat
     node = place.node(place.root / "data/n")
     whole = '{"services": {"symphony": {"volumes": [{"type": "bind", "source": "/data/n", "target": "/d"}]}}}'
     assert place.found(docker=program(tmp_path / "bin", f"test $1 = compose && echo '{whole}'")) == [(None, node)]
-    assert "includes or extends were not read (docker is not installed)" in place.find().told[0]
+    assert "includes or extends were not read (docker is not installed)" in place.find().notices[0]
 
 
 @pytest.mark.parametrize("text", ["services: [", "a", "services: {a: {volumes: ['${X:?needed}:/d']}}"])
@@ -303,10 +303,10 @@ def test_a_file_that_is_named_and_not_there(place: Place) -> None:
 def test_nothing_is_found(place: Place) -> None:
     search = place.find()
     assert search.found == []
-    assert "compose.yaml, compose.yml" in search.looked[0]
-    assert "docker is not installed" in search.looked[1]
+    assert "compose.yaml, compose.yml" in search.searched[0]
+    assert "docker is not installed" in search.searched[1]
     place.write("services: {symphony: {image: symphony}, web: {image: nginx, volumes: ['./x:/x']}}\n")
-    assert "service symphony of" in "\n".join(place.find().looked)
+    assert "service symphony of" in "\n".join(place.find().searched)
 
 
 def test_the_environment_of_each_service(tmp_path: Path) -> None:

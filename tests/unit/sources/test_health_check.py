@@ -27,10 +27,10 @@ def ask(*errors: str) -> tuple[Evidence[Health], int]:
             _, _, answer, understand, _ = request
             error = errors[len(asked)]
             asked.append(error)
-            told = (
+            reported = (
                 {"status": "error", "errors": [{"type": "CONNECTION", "error": error}]} if error else {"status": "ok"}
             )
-            return Seen(understand(msgspec.convert(told, answer)), "HEALTHZ")
+            return Seen(understand(msgspec.convert(reported, answer)), "HEALTHZ")
 
     way: Any = Server()
     found = asyncio.run(server_questions._health(way, "N1", Pacer(), Deadline.after(5)))

@@ -62,13 +62,13 @@ def ask(server: Server) -> Evidence[Any]:
 
 
 @pytest.mark.parametrize("count", [0, 1, PAGE - 1, PAGE, PAGE + 1, 2 * PAGE, 2 * PAGE + 3])
-@pytest.mark.parametrize("told", [True, False], ids=["total", "no-total"])
-def test_all_accounts_once(count: int, told: bool) -> None:  # noqa: FBT001
-    server = Server(count, total=None if told else 0)
+@pytest.mark.parametrize("is_reported", [True, False], ids=["total", "no-total"])
+def test_all_accounts_once(count: int, is_reported: bool) -> None:  # noqa: FBT001
+    server = Server(count, total=None if is_reported else 0)
     jetstream = ask(server).get()
     assert jetstream.accounts == tuple(server.names)
     assert [stream.config.name for stream in jetstream.streams] == [f"KV_{name}" for name in server.names]
-    assert server.offsets == list(range(0, max(1, count + (0 if told else 1)), PAGE))
+    assert server.offsets == list(range(0, max(1, count + (0 if is_reported else 1)), PAGE))
 
 
 @pytest.mark.parametrize("count", [PAGE - 1, PAGE, PAGE + 1, PAGE + 2, 2 * PAGE + 3])

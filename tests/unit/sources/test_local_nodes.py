@@ -61,8 +61,8 @@ class Machine:
             for each in search.found
         ]
 
-    def looked(self) -> str:
-        return "\n".join(find_local(self.root, self.root / "home" / "me", self.root / "root").looked)
+    def searched(self) -> str:
+        return "\n".join(find_local(self.root, self.root / "home" / "me", self.root / "root").searched)
 
 
 @pytest.fixture
@@ -183,8 +183,8 @@ def test_running_processes(machine: Machine) -> None:
         ("/srv/one", None, "working directory of process 7 (symphony)"),
         ("/srv/two", None, "an argument of process 11 (java)"),
     ]
-    assert "process 14, which runs in a container; use --docker" in machine.looked()
-    assert "process 15, whose working directory is not accessible; run as root" in machine.looked()
+    assert "process 14, which runs in a container; use --docker" in machine.searched()
+    assert "process 15, whose working directory is not accessible; run as root" in machine.searched()
 
 
 def test_usual_places(machine: Machine) -> None:
@@ -209,7 +209,7 @@ def test_one_directory_is_one_node(machine: Machine) -> None:
 def test_where_was_looked(machine: Machine) -> None:
     machine.unit("symphony.service", "/srv/sym")
     (machine.root / "opt/symphony").mkdir(parents=True)
-    looked = machine.looked()
+    searched = machine.searched()
     for words in (
         "etc/systemd/system/symphony.service",
         "running symphony processes",
@@ -217,7 +217,7 @@ def test_where_was_looked(machine: Machine) -> None:
         "var/lib/symphony",
         "tmp",
     ):
-        assert words in looked
+        assert words in searched
     assert machine.found() == []
 
 
@@ -226,7 +226,7 @@ def test_a_closed_directory(machine: Machine) -> None:
     directory = machine.node("/opt/symphony")
     directory.chmod(0)
     try:
-        assert "permission denied" in machine.looked()
+        assert "permission denied" in machine.searched()
     finally:
         directory.chmod(0o700)
 

@@ -27,12 +27,12 @@ def line(second: int, message: str = WAIT) -> str:
     return f"[1] 2026/11/25 10:{second // 60:02}:{second % 60:02} [INF] {message}\n"
 
 
-def look(*paths: Path, seconds: float = 60.0, mixed: bool = True) -> Evidence[tuple[Log, ...]]:
+def read_files(*paths: Path, seconds: float = 60.0, mixed: bool = True) -> Evidence[tuple[Log, ...]]:
     return read(paths, lambda _: "secret:00000000", Deadline.after(seconds), mixed=mixed)
 
 
 def one(*paths: Path) -> Log:
-    found = look(*paths)
+    found = read_files(*paths)
     assert isinstance(found, Seen), found
     (log,) = found.value
     return log
@@ -197,14 +197,14 @@ def test_no_time_at_all_is_a_time_out(tmp_path: Path) -> None:
     path = tmp_path / "nats.log"
     path.write_text(line(1))
     with pytest.raises(TimeoutError):
-        look(path, seconds=0)
+        read_files(path, seconds=0)
 
 
 @pytest.mark.parametrize("content", [b"\x89PNG\r\n\x1a\n" + bytes(range(256)) * 50, b"hello\n"])
 def test_what_is_no_log_is_said_to_be_none(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "x"
     path.write_bytes(content)
-    found = look(path)
+    found = read_files(path)
     assert isinstance(found, Missing)
     assert found.state is State.UNREADABLE
     assert "Expected the log of nats-server" in found.why
@@ -212,14 +212,14 @@ def test_what_is_no_log_is_said_to_be_none(tmp_path: Path, content: bytes) -> No
 
 def test_an_empty_log_tells_nothing(tmp_path: Path) -> None:
     (tmp_path / "nats.log").touch()
-    found = look(tmp_path / "nats.log")
+    found = read_files(tmp_path / "nats.log")
     assert isinstance(found, Missing)
     assert found.state is State.NOT_ASKED
 
 
 def test_a_fifo_is_not_waited_for(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "nats.log")
-    assert isinstance(look(tmp_path / "nats.log"), Missing)
+    assert isinstance(read_files(tmp_path / "nats.log"), Missing)
 
 
 @pytest.mark.parametrize(
@@ -275,6 +275,6 @@ def test_a_log_that_was_written_here_is_told_from_a_copy(tmp_path: Path) -> None
         at = datetime.fromtimestamp(time.time() - ago).strftime("%Y/%m/%d %H:%M:%S.%f")  # noqa: DTZ006 - as the server
         path.write_text(f"[1] {at} [INF] Server is ready\n")
         os.utime(path, (time.time() - ago,) * 2)
-        found = look(path, mixed=False)
+        found = read_files(path, mixed=False)
         assert isinstance(found, Seen)
         assert [log.is_original for log in found.value] == [expected]

@@ -15,7 +15,7 @@ NODE = NodeDirectory(Path("/opt/symphony"), host=SshHost("n2"))
 
 
 def test_only_a_host_that_was_lost_is_connected_to_again() -> None:
-    async def look() -> None:
+    async def read_files() -> None:
         async with node_hosts((NODE,), {}) as hosts:
             first = hosts.files(NODE)
             await hosts.reconnect()
@@ -26,12 +26,12 @@ def test_only_a_host_that_was_lost_is_connected_to_again() -> None:
             await hosts.reconnect()
             assert hosts.files(NODE) is not first
 
-    asyncio.run(look())
+    asyncio.run(read_files())
 
 
 def test_decoders_last_for_many_looks_and_not_for_ever() -> None:
     hosts = NodeHosts({})
-    looks = [hosts.readers(str) for _ in range(101)]
+    results = [hosts.readers(str) for _ in range(101)]
 
-    assert all(each is looks[0] for each in looks[:100])
-    assert looks[100] is not looks[0]
+    assert all(each is results[0] for each in results[:100])
+    assert results[100] is not results[0]

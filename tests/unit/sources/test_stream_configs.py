@@ -48,8 +48,12 @@ def test_streams_that_are_set_alike_share_their_settings_and_are_shown_with_thei
 
 def test_the_configuration_that_a_server_tells_is_the_one_in_its_file() -> None:
     read = reader()
-    told = bucket("orders").replace(b'"Created":"2026-12-01T00:00:00Z",', b"")
-    assert read.answered(told, "KV_orders") == read(bucket("orders"), "file") == reader().answered(told, "KV_orders")
+    reported = bucket("orders").replace(b'"Created":"2026-12-01T00:00:00Z",', b"")
+    assert (
+        read.answered(reported, "KV_orders")
+        == read(bucket("orders"), "file")
+        == reader().answered(reported, "KV_orders")
+    )
     assert read.answered(b"", "KV_x").name == read.answered(b"[1]", "KV_x").name == "KV_x"
 
 
