@@ -1,1 +1,1 @@
-"""The rules, one module per family."""
+"""The checks, one module per family."""

@@ -2,7 +2,7 @@
 
 DoctorError
 ├── UsageError          the command line, an inventory or an input cannot be used: exit 2
-│   └── UnknownCode     a code that no rule has
+│   └── UnknownCode     a code that no check has
 ├── InputError          a file or address that was asked for cannot be used: exit 2
 ├── JournalError        the journal of repairs cannot be written, so nothing is changed: exit 2
 ├── LockedError         another doctor is repairing: exit 2
@@ -25,7 +25,7 @@ class UsageError(DoctorError):
 
 
 class UnknownCode(UsageError):  # noqa: N818 - named by what it is
-    """A code or prefix that no loaded rule has."""
+    """A code or prefix that no loaded check has."""
 
 
 class InputError(DoctorError):

@@ -1,4 +1,4 @@
-"""One page a rule for the documentation site, from the rules themselves."""
+"""One page a check for the documentation site, from the checks themselves."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from symphony_doctor.api import Check
 from tools.generated import ROOT
-from tools.make_docs import proofs_page, rule_section
+from tools.make_docs import check_section, proofs_page
 from tools.proofs import proofs_of
 
 _INDEX = """\
@@ -35,17 +35,17 @@ node, and `--creds` for the system account, it sees the whole cluster.
 """
 
 
-def rule_pages(checks: Sequence[Check]) -> dict[str, str]:
+def check_pages(checks: Sequence[Check]) -> dict[str, str]:
     """Return the pages by their path on the site: an index, the proofs, and ``rules/js001.md`` and its like."""
-    pages = {f"rules/{check.code.lower()}.md": rule_page(check) for check in checks}
+    pages = {f"rules/{check.code.lower()}.md": check_page(check) for check in checks}
     lines = ["# All checks", "", "| Code | Name | Severity |", "|---|---|---|"]
     lines += [f"| [{check.code}]({check.code.lower()}.md) | {check.name} | {check.severity.word} |" for check in checks]
     proofs = proofs_page(checks, proofs_of(ROOT / "tests"))
     return {"index.md": _INDEX, "proofs.md": proofs, "rules/index.md": "\n".join(lines) + "\n", **pages}
 
 
-def rule_page(check: Check) -> str:
-    """Return the page of one rule: what `checks explain` says, and where it comes from."""
-    body = "\n".join((f"**{check.severity.word}**", "", *rule_section(check)))
+def check_page(check: Check) -> str:
+    """Return the page of one check: what `checks explain` says, and where it comes from."""
+    body = "\n".join((f"**{check.severity.word}**", "", *check_section(check)))
     tests = f"- [Tests](../proofs.md#{check.code.lower()})"
     return f"# {check.code} {check.name}\n\n{body}\n{tests}\n- Origin: {check.origin}\n"

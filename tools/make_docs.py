@@ -1,4 +1,4 @@
-"""Writes what in docs/ follows from the rules, the tests, the specification and the inventory.
+"""Writes what in docs/ follows from the checks, the tests, the specification and the inventory.
 
 ``python tools/make_docs.py`` writes them; ``--check`` writes nothing and says which of them are stale.
 """
@@ -33,7 +33,7 @@ PARTS = {
 
 Entries = dict[str, list[dict[str, str | list[str]]]]
 
-_GENERATED = "<!-- Written by tools/make_docs.py: change the rules, the tests or the entries, and run it again. -->"
+_GENERATED = "<!-- Written by tools/make_docs.py: change the checks, the tests or the entries, and run it again. -->"
 _REFERENCE = "<!-- Written by tools/make_docs.py from the docstrings of the model: change those, and run it again. -->"
 _PROOFS = (
     "Every check has three kinds of tests. A *fault* test creates the fault on a real cluster or in real files, and "
@@ -50,7 +50,7 @@ _SECTION = re.compile(r"^([A-Z][a-z]+(?: [a-z]+){1,5}:|Verify:) ")
 
 
 def builtin_checks() -> tuple[Check, ...]:
-    """Return the rules of this distribution."""
+    """Return the checks of this distribution."""
     return load(installed_providers()[:1]).checks
 
 
@@ -63,7 +63,7 @@ def documents(checks: Sequence[Check]) -> dict[Path, str]:
     """Return every generated document by its path."""
     return {
         DOCS / "symphony-doctor.schema.json": json.dumps(schema(), indent=2) + "\n",
-        DOCS / "rules.md": rules_page(checks),
+        DOCS / "rules.md": checks_page(checks),
         DOCS / "writing-a-check.md": writing_page((DOCS / "writing-a-check.md").read_text(encoding="utf-8")),
         DOCS / "troubleshooting.md": troubleshooting_page(checks, specification_entries()),
     }
@@ -74,8 +74,8 @@ def writing_page(text: str) -> str:
     return text.partition(_REFERENCE)[0] + f"{_REFERENCE}\n\n{reference()}"
 
 
-def rules_page(checks: Sequence[Check]) -> str:
-    """Return the page of all rules: what each means, how it is seen, what else it could be, how to repair it."""
+def checks_page(checks: Sequence[Check]) -> str:
+    """Return the page of all checks: what each means, how it is seen, what else it could be, how to repair it."""
     lines = [
         "# Checks",
         "",
@@ -89,12 +89,12 @@ def rules_page(checks: Sequence[Check]) -> str:
         ),
     ]
     for check in checks:
-        lines += ["", f"## {check.code}", "", f"**{check.name}**, {check.severity.word}", "", *rule_section(check)]
+        lines += ["", f"## {check.code}", "", f"**{check.name}**, {check.severity.word}", "", *check_section(check)]
     return "\n".join(lines) + "\n"
 
 
-def rule_section(check: Check) -> list[str]:
-    """Return what stands beneath the heading of a rule: the explanation, and what it needs."""
+def check_section(check: Check) -> list[str]:
+    """Return what stands beneath the heading of a check: the explanation, and what it needs."""
     lines = [_paragraph(text) + "\n" for text in check.explanation.strip().split("\n\n")]
     if check.parameters:
         thresholds = ", ".join(f"`{each.name}` = {each.default:g}" for each in check.parameters)
@@ -134,7 +134,7 @@ def proofs_page(checks: Sequence[Check], proofs: dict[str, list[Proof]]) -> str:
 
 
 def troubleshooting_page(checks: Sequence[Check], entries: Entries) -> str:
-    """Return the page that leads from the product's page to the rules."""
+    """Return the page that leads from the product's page to the checks."""
     by_code = {check.code: check for check in checks}
     lines = [
         "# Troubleshooting",
@@ -148,7 +148,7 @@ def troubleshooting_page(checks: Sequence[Check], entries: Entries) -> str:
             (
                 str(entry["heading"]),
                 "<br>".join(
-                    f"{_link(code)} {_prose(by_code[code].title)}" for code in entry["rules"] if code in by_code
+                    f"{_link(code)} {_prose(by_code[code].title)}" for code in entry["checks"] if code in by_code
                 ),
             )
             for entry in entries[part]

@@ -1,4 +1,4 @@
-"""Collects, from the text of the tests, which of them prove which rule, and what each says that it shows."""
+"""Collects, from the text of the tests, which of them prove which check, and what each says that it shows."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from symphony_doctor.lab.faults import FAULTS
 
 PROOFS = ("fault", "absent", "near_miss")
 _NAME = re.compile(r"(?:^test|_and)_((?:[a-z]{2,5}|k8)[0-9]{3})_(fault|absent|near_miss)(?=_|$)")
-"""One test may be the proof of several rules: ``test_lg002_fault_and_lg003_fault``."""
+"""One test may be the proof of several checks: ``test_lg002_fault_and_lg003_fault``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class Proof:
 
 @cache
 def proofs_of(tests: Path) -> dict[str, list[Proof]]:
-    """Return every proof by the rule's code, in the order of files and lines."""
+    """Return every proof by the check's code, in the order of files and lines."""
     found: dict[str, list[Proof]] = {}
     for path in sorted(tests.rglob("test_*.py")):
         source = path.read_text(encoding="utf-8")

@@ -318,7 +318,7 @@ def _stored(cluster: Cluster) -> dict[str, dict[str, int]]:
 
 
 def _is_valid(cluster: Cluster, key: str) -> bool:
-    """Return whether every server accepts the newest JWT of an account: other rules report one that is refused."""
+    """Return whether every server accepts the newest JWT of an account: other checks report one that is refused."""
     account = cluster.account(key)
     if account is None or account.token.grants_jetstream is False:
         return False

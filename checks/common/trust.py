@@ -80,7 +80,7 @@ def operator_flaw(token: Token | Flaw) -> str | None:
 def account_flaw(token: Token | Flaw, key: str | None, operator: OperatorIdentity | None) -> str | None:
     """Say what is wrong with an account JWT that should be that of ``key`` under ``operator``.
 
-    The server's own rule (verifyAccountClaims): the issuer is a trusted operator key or signing key.
+    The server's own check (verifyAccountClaims): the issuer is a trusted operator key or signing key.
     """
     if isinstance(token, Flaw):
         return _unreadable(token)

@@ -1,4 +1,4 @@
-"""Sentences and groupings that several families of rules share."""
+"""Sentences and groupings that several families of checks share."""
 
 from __future__ import annotations
 

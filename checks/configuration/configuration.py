@@ -348,7 +348,7 @@ def _copy(source: str, node: str) -> Remedy:
     )
 
 
-_FILE_RULES = (
+_FILE_CHECKS = (
     "CF001", "CF002", "CF003", "CF004", "CF005", "CF006", "CF007", "CF008", "CF009", "CF010", "CF014",
     "DL001", "DL003", "DL004", "ID003", "ID005", "JS013", "RT001", "RT002", "RT003", "RT004", "RT005", "RT007",
 )  # fmt: skip
@@ -363,7 +363,7 @@ _NEEDS_START = "not supported"
     name="config-not-loaded",
     severity=Severity.WARNING,
     needs=(Kind.NATS_CONFIG, Kind.SERVER, Kind.LOG),
-    explained_by=(*DIVIDED, *(Because(code, Same.NODES) for code in _FILE_RULES)),
+    explained_by=(*DIVIDED, *(Because(code, Same.NODES) for code in _FILE_CHECKS)),
     repairs_start=True,
 )
 def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:

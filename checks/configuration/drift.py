@@ -89,7 +89,7 @@ _PER_NODE_INNER = frozenset(
         ("jetstream", "store_dir"), ("jetstream", "prev_key"),
     }
 )  # fmt: skip
-_OTHER_RULES = frozenset(
+_OF_OTHER_CHECKS = frozenset(
     {
         # CF003
         ("jetstream", "max_mem"), ("jetstream", "max_file"),
@@ -195,7 +195,7 @@ def _comparable(setting: Setting) -> Setting:
 
 def _differs_by_right(path: tuple[str, ...]) -> bool:
     named = any(name in _PER_NODE or name in _IDENTITY_KEYS for name in path[:1])
-    return named or path in _PER_NODE_INNER or path in _OTHER_RULES
+    return named or path in _PER_NODE_INNER or path in _OF_OTHER_CHECKS
 
 
 def _differs(file: str, difference: Difference, paths: Mapping[str, str], remedy: Remedy) -> Finding:

@@ -354,7 +354,7 @@ def _show_usage(entry: PortCertificate) -> AnyStep:
 
 
 def _shown(routes: _Routes) -> Iterator[tuple[str, ConfiguredRoute, Certificate]]:
-    """Yield the routes to other nodes whose certificate was seen: one to no node is another rule's."""
+    """Yield the routes to other nodes whose certificate was seen: one to no node is another check's."""
     for node, seen in routes.items():
         for route in seen.value:
             if isinstance(route.certificate, Seen) and route.targets not in {(), (node,)}:

@@ -760,7 +760,7 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _gaps(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:
-    """Yield what a rule needs and was not seen, of every node."""
+    """Yield what a check needs and was not seen, of every node."""
     for kind in kinds:
         for node in cluster.nodes:
             evidence: Evidence[object] = getattr(node, kind.value)

@@ -86,7 +86,7 @@ def storage_nearly_full(
         there = cluster.node(node)
         fatal = fatal_line(there) if there is not None and there.is_down else None
         if fatal is not None and fatal.reason is FatalReason.DISK:
-            continue  # the rules on nodes that are down name it as the reason
+            continue  # the checks on nodes that are down name it as the reason
         if disk is not None and disk.used_percent >= most_percent and disk.free < least_free_bytes:
             yield _disk(node, store.value.path, disk, full_percent)
         elif disk is not None and disk.used_files_percent >= most_percent and disk.free_files < least_free_files:

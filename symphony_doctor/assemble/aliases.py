@@ -2,7 +2,7 @@
 
 Operators copy one cluster block to all nodes, the node's own route included, and write a host by its name
 here and by its address there. Without a server that answers it cannot always be told which node an address
-is of. It is then one of several, and no rule may say that a route is missing or leads nowhere.
+is of. It is then one of several, and no check may say that a route is missing or leads nowhere.
 """
 
 from __future__ import annotations

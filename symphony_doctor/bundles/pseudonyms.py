@@ -556,7 +556,7 @@ class Pseudonyms:
     def _other_digest(self, text: str) -> str:
         """Return other hexadecimal digits: by the digest of a certificate its names could be looked up.
 
-        The first two stay, by which rules choose between two that are equal in all else. The first twelve follow from
+        The first two stay, by which checks choose between two that are equal in all else. The first twelve follow from
         the first twelve, which reports show alone.
         """
         digits = text.replace(":", "").lower()

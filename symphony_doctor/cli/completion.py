@@ -47,14 +47,14 @@ def complete_codes(_context: click.Context, _parameter: click.Parameter, typed: 
     """Complete the last of several codes: ``--select RT,JS0``."""
     from click.shell_completion import CompletionItem
 
-    from symphony_doctor.workflows.check_selection import load_rules
+    from symphony_doctor.workflows.check_selection import load_checks
 
     before, comma, last = typed.rpartition(",")
-    rules = load_rules(()).checks
+    checks = load_checks(()).checks
     return [
-        CompletionItem(f"{before}{comma}{rule.code}", help=rule.title)
-        for rule in rules
-        if rule.code.startswith(last.upper())
+        CompletionItem(f"{before}{comma}{check.code}", help=check.title)
+        for check in checks
+        if check.code.startswith(last.upper())
     ]
 
 

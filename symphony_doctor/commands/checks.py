@@ -1,4 +1,4 @@
-"""``symphony-doctor checks``: list the rules, explain one, write a new one."""
+"""``symphony-doctor checks``: list the checks, explain one, write a new one."""
 
 from __future__ import annotations
 
@@ -53,9 +53,9 @@ def command() -> None:
 def list_(checks_directories: tuple[Path, ...], verbose: bool) -> None:
     """List all checks with code, name and severity."""
     from symphony_doctor.reports.check_list import list_checks
-    from symphony_doctor.workflows.check_selection import load_rules, not_loaded
+    from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 
-    loaded = load_rules(checks_directories)
+    loaded = load_checks(checks_directories)
     click.echo(list_checks(loaded.checks, verbose=verbose))
     for line in not_loaded(loaded):
         click.echo(f"not loaded: {line}", err=True)
@@ -69,9 +69,9 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     import shutil
 
     from symphony_doctor.reports.check_list import explain_check
-    from symphony_doctor.workflows.check_selection import choose, load_rules
+    from symphony_doctor.workflows.check_selection import choose, load_checks
 
-    chosen = choose(load_rules(checks_directories), [code], [])
+    chosen = choose(load_checks(checks_directories), [code], [])
     width = min(100, shutil.get_terminal_size().columns)
     click.echo("\n\n".join(explain_check(check, width=width) for check in chosen))
 
@@ -96,18 +96,18 @@ def new(code: str, name: str | None, directory: Path | None, built_in: bool) -> 
       symphony-doctor checks new SV900 --name old-server --built-in
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.errors import UsageError
-    from symphony_doctor.workflows.check_selection import load_rules
+    from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.new_check import write_built_in, write_in_directory
 
     name = name or code.lower()
     if built_in and directory is not None:
         raise UsageError("Use either --built-in or --checks-dir, not both")
     if built_in:
-        check, tests = write_built_in(Path(), code, name, load_rules(()).checks)
+        check, tests = write_built_in(Path(), code, name, load_checks(()).checks)
         option = ""
     else:
         directory = directory or Path("rules")
-        existing = load_rules((directory,) if directory.is_dir() and any(directory.glob("*.py")) else ())
+        existing = load_checks((directory,) if directory.is_dir() and any(directory.glob("*.py")) else ())
         check, tests = write_in_directory(directory, code, name, existing.checks)
         option = f" --checks-dir {shlex.quote(str(directory))}"
     click.echo(f"Created {check} and {tests}.")

@@ -11,7 +11,7 @@ import click
 
 from symphony_doctor.commands.lab import LabFailed
 from symphony_doctor.errors import DoctorError, UsageError
-from symphony_doctor.workflows.check_selection import load_rules
+from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.diagnose import diagnose_cluster, diagnose_with_snapshot, for_people, new_secrets, write
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
     from symphony_doctor.sources.node.directory import NodeDirectory
     from symphony_doctor.sources.request import Request
 
-    rules = load_rules(()).checks
+    checks = load_checks(()).checks
     with tempfile.TemporaryDirectory(prefix="symphony-demo-") as folder:
         _say(f"1. Starting {nodes} real nats-servers as a Symphony cluster ...")
         async with Lab.running(Path(folder) / "lab", nodes=nodes) as lab:
@@ -71,7 +71,7 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
             )
             _say("2. Diagnosing the healthy cluster:")
             known = new_secrets()
-            report = await diagnose_cluster(request, rules, known, wait=30.0)
+            report = await diagnose_cluster(request, checks, known, wait=30.0)
             write(report, known, color=color)
             if not report.is_healthy:
                 raise DemoFailed("the new cluster is not healthy")
@@ -79,22 +79,22 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
             _say(f"3. Breaking the cluster: {broken.text}.")
             _say("4. Diagnosing the cluster again:")
             known = new_secrets()
-            report, cluster = await diagnose_with_snapshot(request, rules, known)
+            report, cluster = await diagnose_with_snapshot(request, checks, known)
             write(for_people(report, cluster, request), known, color=color)
             if report.is_healthy:
                 raise DemoFailed("the diagnosis did not find the fault")
             _say("5. Repairing the cluster:")
-            if not await _repair(lab, request, rules, known, Diagnosis(cluster, report)):
+            if not await _repair(lab, request, checks, known, Diagnosis(cluster, report)):
                 _say("The doctor cannot repair this fault. Follow the report.")
                 return
             _say("6. Verifying the repair:")
-            report = await diagnose_cluster(request, rules, known, wait=30.0)
+            report = await diagnose_cluster(request, checks, known, wait=30.0)
             write(report, known, color=color)
             if not report.is_healthy:
                 raise DemoFailed("the cluster is not healthy after the repair")
 
 
-async def _repair(lab: Lab, request: Request, rules: tuple[Check, ...], known: Secrets, seen: Diagnosis) -> bool:
+async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...], known: Secrets, seen: Diagnosis) -> bool:
     """Do as `fix --yes` with everybody's credentials, and restart where it says so; tell whether it did anything."""
     from symphony_doctor.remedies.repair_options import RepairOptions
     from symphony_doctor.sources.nats.credentials import creds_file
@@ -102,7 +102,7 @@ async def _repair(lab: Lab, request: Request, rules: tuple[Check, ...], known: S
 
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)
-    outcomes = await repair(RepairSetting(request, rules, known), repair_options, seen, click.echo, click.echo)
+    outcomes = await repair(RepairSetting(request, checks, known), repair_options, seen, click.echo, click.echo)
     for outcome in outcomes:
         if outcome.planned.step.waits:
             await lab.restart_node(outcome.planned.step["node"])

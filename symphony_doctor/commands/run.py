@@ -38,7 +38,7 @@ from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.check_selection import choose, load_rules, not_loaded, providers
+from symphony_doctor.workflows.check_selection import choose, load_checks, not_loaded, providers
 from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, write
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -207,18 +207,18 @@ def command(
             raise UsageError("--watch with --format also needs --output FILE, which is replaced after each diagnosis")
         bundle, is_narrowed = bool(request.bundles), baseline is not None
         check(others={"--fix": fix, "--wait": bool(wait), "--bundle": bundle, "--baseline": is_narrowed})
-    loaded = load_rules(checks_directories, request.judging)
+    loaded = load_checks(checks_directories, request.judging)
     findings = frozenset(each for each in codes(selected) if _FINDING.fullmatch(each))
     if findings and not fix:
         raise UsageError(f"--select {min(findings)} is the ID of a finding, which works only with fix. Use its code")
     wanted = [each.partition("-")[0] if each in findings else each for each in codes(selected)]
-    rules = choose(loaded, wanted, codes(ignored))
+    checks = choose(loaded, wanted, codes(ignored))
     if output is not None:
         check_writable(output)
     repair_options = replace(read_repair_options(**repairs, saved=saved), findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
     known, problems, has_failed = new_secrets(), not_loaded(loaded), False
-    run_checks = partial(diagnose_cluster, checks=rules, known=known, problems=problems)
+    run_checks = partial(diagnose_cluster, checks=checks, known=known, problems=problems)
     if fix:
         from symphony_doctor.workflows.repair import RepairSetting, diagnose_and_repair
 
@@ -226,7 +226,7 @@ def command(
         is_shown = format_ == "terminal" and output is None
         tell = partial(click.echo, err=not say_on_stdout)
         report, has_failed = run_interruptible(
-            diagnose_and_repair(setting, repair_options, rules, problems, wait or 0.0, tell, is_shown=is_shown)
+            diagnose_and_repair(setting, repair_options, checks, problems, wait or 0.0, tell, is_shown=is_shown)
         )
     elif watch:
         verbosity = -1 if quiet else verbose

@@ -11,7 +11,7 @@ from symphony_doctor.cli.request import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.check_selection import load_rules, not_loaded
+from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
@@ -34,7 +34,7 @@ def command(request: Request) -> int:
     from symphony_doctor.reports.access import access_page
 
     known = new_secrets()
-    loaded = load_rules((), request.judging)
+    loaded = load_checks((), request.judging)
     cluster = run_interruptible(observe(request, known))
     report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=request.judging)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80

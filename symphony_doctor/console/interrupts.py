@@ -18,7 +18,7 @@ _PATIENCE: Final = 0.5
 def run_interruptible(work: Coroutine[Any, Any, T]) -> T:
     """Return what the work returns. Raises ``KeyboardInterrupt`` when interrupted.
 
-    asyncio alone only asks the work to end where it waits: at a prompt, or while rules look at a large cluster, the
+    asyncio alone only asks the work to end where it waits: at a prompt, or while checks look at a large cluster, the
     interrupt would be lost.
     """
     if (

@@ -1,1 +1,1 @@
-"""Rules are loaded, selected, run and folded here."""
+"""Checks are loaded, selected, run and folded here."""

@@ -1,4 +1,4 @@
-"""From a snapshot and rules to a report: the whole of the engine in one call."""
+"""From a snapshot and checks to a report: the whole of the engine in one call."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ def diagnose(
     surroundings: Surroundings | None = None,
 ) -> Report:
     """Run ``checks`` over ``cluster`` and return the report, root causes first, and without what is muted."""
-    rules = tuple(checks)
-    outcomes = run(rules, cluster, deadline=deadline, parameters=judging.parameters)
+    selected_checks = tuple(checks)
+    outcomes = run(selected_checks, cluster, deadline=deadline, parameters=judging.parameters)
     report = Report(
         doctor_version=__version__,
         generated_at=cluster.observed_at,
@@ -56,13 +56,13 @@ def diagnose(
         findings=safeguard(
             explain(outcomes),
             cluster,
-            {each.code for each in rules if each.protects_data},
-            {each.code for each in rules if each.repairs_start},
+            {each.code for each in selected_checks if each.protects_data},
+            {each.code for each in selected_checks if each.repairs_start},
         ),
         problems=tuple(problems),
         unseen=(*cluster.unseen, *_refused(cluster, [outcome.result for outcome in outcomes])),
         overview=overview_of(cluster),
-        thresholds=_thresholds(rules, judging),
+        thresholds=_thresholds(selected_checks, judging),
         has_unread_config=any(
             isinstance(each, Missing) and each.state not in {State.NOT_ASKED, State.ABSENT}
             for node in cluster.nodes
@@ -72,7 +72,7 @@ def diagnose(
         certificates=certificate_expiries(cluster),
         jwts=jwt_expiries(cluster),
     )
-    report = share_restart(mute(report, rules, judging.mutes))
+    report = share_restart(mute(report, selected_checks, judging.mutes))
     renderer = Renderer(cluster, surroundings)
     findings, muted = (
         tuple(each.with_remedies(renderer.remedies(each.finding)) for each in some)
@@ -99,9 +99,9 @@ def _refused(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[str, ...
 _REFUSALS = frozenset({Reason.CREDENTIALS_REFUSED, Reason.CREDENTIALS_EXPIRED, Reason.NOT_SYSTEM_ACCOUNT})
 
 
-def _thresholds(rules: Iterable[Check], judging: Judging) -> tuple[CustomThreshold, ...]:
+def _thresholds(checks: Iterable[Check], judging: Judging) -> tuple[CustomThreshold, ...]:
     """Return what was judged by other than the usual thresholds."""
-    usual = {(rule.code, each.name): each.default for rule in rules for each in rule.parameters}
+    usual = {(check.code, each.name): each.default for check in checks for each in check.parameters}
     return tuple(
         CustomThreshold(code, name, value, usual[code, name])
         for code, named in judging.parameters.items()

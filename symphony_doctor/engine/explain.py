@@ -1,8 +1,8 @@
 """Folds findings under the ones that explain them, and puts root causes first.
 
-What explains what is said by each rule (``explained_by``); here is only how it is matched, so no rule
-is known by name. Of several explanations the first that the rule names wins. The order in which nodes
-were looked at and rules yielded does not matter.
+What explains what is said by each check (``explained_by``); here is only how it is matched, so no check
+is known by name. Of several explanations the first that the check names wins. The order in which nodes
+were looked at and checks yielded does not matter.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def explain(outcomes: Iterable[Outcome]) -> tuple[ReportedFinding, ...]:
     """Return all findings with ids and causes: each root cause, then what it explains, worst first."""
     every = tuple(outcomes)
     checks = {outcome.check.code: outcome.check for outcome in every}
-    protecting = {code for code, rule in checks.items() if rule.protects_data}
+    protecting = {code for code, check in checks.items() if check.protects_data}
     return _root_first(_with_causes(_identified(every), checks), protecting)
 
 
@@ -147,8 +147,8 @@ def _account_of(item: ReportedFinding) -> str | None:
     return subject.name if subject.kind == "account" else subject.account
 
 
-def _cause(item: ReportedFinding, rule: Check, candidates: _Candidates, causes: dict[str, str]) -> str | None:
-    for because in () if item.finding.is_independent else rule.explained_by:
+def _cause(item: ReportedFinding, check: Check, candidates: _Candidates, causes: dict[str, str]) -> str | None:
+    for because in () if item.finding.is_independent else check.explained_by:
         for other in candidates.of(item, because):
             # an informational finding does not cause a problem
             can_explain = other.severity > Severity.INFO or item.severity is Severity.INFO

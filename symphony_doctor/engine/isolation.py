@@ -98,7 +98,7 @@ class _Batch(threading.Thread, Generic[T]):
     """Functions that run in one thread until one of them is given up."""
 
     def __init__(self, functions: tuple[Callable[[], T], ...]) -> None:
-        super().__init__(target=self._work, name="rules", daemon=True)
+        super().__init__(target=self._work, name="checks", daemon=True)
         self._functions = functions
         self._answers: list[T | Failure] = []
         self._is_done = threading.Event()

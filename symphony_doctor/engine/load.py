@@ -1,6 +1,6 @@
-"""Finds the rules: built-in ones, installed ones and directories, all by one mechanism.
+"""Finds the checks: built-in ones, installed ones and directories, all by one mechanism.
 
-A source of rules is a package or a module; each public module of a package is imported, and the
+A source of checks is a package or a module; each public module of a package is imported, and the
 attributes that are ``Check`` are collected. Whatever goes wrong there is a value, never an exception.
 """
 
@@ -28,25 +28,25 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.earlier_api import adapted_action
 
 DEADLINE = 10.0
-"""Seconds of CPU time that the import of one module of rules may take."""
+"""Seconds of CPU time that the import of one module of checks may take."""
 
 
 class LoadFailure(Struct, frozen=True):
-    """A provider or rule that cannot be used, and why. The rest is loaded all the same."""
+    """A provider or check that cannot be used, and why. The rest is loaded all the same."""
 
     origin: str
     error: str
 
 
 class Loaded(Struct, frozen=True):
-    """The rules sorted by code, and what could not be loaded."""
+    """The checks sorted by code, and what could not be loaded."""
 
     checks: tuple[Check, ...]
     broken: tuple[LoadFailure, ...]
 
 
 def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded:
-    """Import every provider and collect its rules; the first rule with a code keeps it.
+    """Import every provider and collect its checks; the first check with a code keeps it.
 
     A module that takes longer than ``deadline`` seconds of CPU time to import is broken as one that raises is.
     """
@@ -61,12 +61,12 @@ def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded
                 is_empty = False
                 continue
             is_empty = is_empty and not any(isinstance(value, Action) for value in vars(item).values())
-            for rule in _checks_of(item):
+            for check in _checks_of(item):
                 is_empty = False
-                taken = _taken(rule, checks, names)
+                taken = _taken(check, checks, names)
                 if taken is None:
-                    checks[rule.code] = replace(rule, origin=provider.origin)
-                    names[rule.name] = rule.code
+                    checks[check.code] = replace(check, origin=provider.origin)
+                    names[check.name] = check.code
                 elif taken:
                     broken.append(LoadFailure(provider.origin, taken))
         if is_empty:
@@ -74,14 +74,14 @@ def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded
     return Loaded(tuple(checks[code] for code in sorted(checks)), tuple(broken))
 
 
-def _taken(rule: Check, checks: dict[str, Check], names: dict[str, str]) -> str | None:
-    """Say who has the rule's code or name; nothing where it is the very same rule, met a second time."""
-    other = checks.get(rule.code)
+def _taken(check: Check, checks: dict[str, Check], names: dict[str, str]) -> str | None:
+    """Say who has the check's code or name; nothing where it is the very same check, met a second time."""
+    other = checks.get(check.code)
     if other is not None:
-        is_same = other.function is rule.function
-        return "" if is_same else f"code {rule.code} already belongs to a check of {other.origin}"
-    if rule.name in names:
-        return f"name {rule.name} of {rule.code} already belongs to {names[rule.name]}"
+        is_same = other.function is check.function
+        return "" if is_same else f"code {check.code} already belongs to a check of {other.origin}"
+    if check.name in names:
+        return f"name {check.name} of {check.code} already belongs to {names[check.name]}"
     return None
 
 
@@ -93,7 +93,7 @@ class LoadedActions(Struct, frozen=True):
 
 
 def load_actions(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> LoadedActions:
-    """Collect the actions of every provider, as its rules are; the first action with a name keeps it."""
+    """Collect the actions of every provider, as its checks are; the first action with a name keeps it."""
     actions: dict[str, Action] = {}
     broken: list[LoadFailure] = []
     for provider in providers:

@@ -14,7 +14,7 @@ from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteS
 
 
 def overview_of(cluster: Cluster) -> Overview:
-    """Return the cluster at a glance; it judges nothing that a rule judges."""
+    """Return the cluster at a glance; it judges nothing that a check judges."""
     return Overview(
         nodes=tuple(_node(node, cluster) for node in cluster.nodes),
         routes=tuple(_route(one, other) for one, other in combinations(cluster.nodes, 2)),

@@ -1,4 +1,4 @@
-"""Where rules come from: this package, installed packages and directories. None of them is imported here."""
+"""Where checks come from: this package, installed packages and directories. None of them is imported here."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from msgspec import Struct
 from symphony_doctor import __version__
 
 GROUP = "symphony_doctor.checks"
-"""The group of entry points, and by the same name the package of the built-in rules."""
+"""The group of entry points, and by the same name the package of the built-in checks."""
 
 
 class Provider(Struct, frozen=True):
-    """A place that rules come from: a module's dotted name and what to call its origin."""
+    """A place that checks come from: a module's dotted name and what to call its origin."""
 
     module: str
     origin: str
@@ -32,9 +32,9 @@ def installed_providers() -> tuple[Provider, ...]:
 
     The built-in one is known by the package that it names: anybody can name an entry point ``builtin``.
     """
-    if not _somebody_else_has_rules(sys.path):
+    if not _others_have_checks(sys.path):
         return (Provider(GROUP, BUILT_IN_ORIGIN),)
-    from importlib.metadata import entry_points  # noqa: PLC0415 - its import costs as much as that of all rules
+    from importlib.metadata import entry_points  # noqa: PLC0415 - its import costs as much as that of all checks
 
     found = []
     for point in entry_points(group=GROUP):
@@ -44,15 +44,15 @@ def installed_providers() -> tuple[Provider, ...]:
     return tuple(Provider(value, origin) for _, _, value, origin in sorted(found))
 
 
-def _somebody_else_has_rules(places: Iterable[str]) -> bool:
-    """Tell whether another distribution may have rules: one that names the group, or an archive of packages."""
+def _others_have_checks(places: Iterable[str]) -> bool:
+    """Tell whether another distribution may have checks: one that names the group, or an archive of packages."""
     for place in map(Path, places):
         if place.is_file():
-            # the single executable file contains the built-in rules alone
+            # the single executable file contains the built-in checks alone
             if place == Path(sys.executable):
                 continue
             return True
-        if any(map(_has_rules, _metadata_in(place))):
+        if any(map(_has_checks, _metadata_in(place))):
             return True
     return False
 
@@ -63,7 +63,7 @@ def _metadata_in(place: Path) -> Iterator[str]:
     return (f"{place}/{name}" for name in names if "-" in name and not name.startswith("symphony_doctor-"))
 
 
-def _has_rules(metadata: str) -> bool:
+def _has_checks(metadata: str) -> bool:
     try:
         with open(f"{metadata}/entry_points.txt", "rb") as file:  # noqa: PTH123
             return GROUP.encode() in file.read()
@@ -72,7 +72,7 @@ def _has_rules(metadata: str) -> bool:
 
 
 def directory_provider(directory: Path) -> Provider:
-    """Return the provider for a directory of rule modules, as ``--checks-dir`` names it.
+    """Return the provider for a directory of check modules, as ``--checks-dir`` names it.
 
     The directory becomes a package with a name derived from its path, so that relative imports work
     and two directories never share a module.

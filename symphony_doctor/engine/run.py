@@ -1,4 +1,4 @@
-"""Runs rules over a snapshot: isolated, timed, and never mistaking a crash or a gap for health."""
+"""Runs checks over a snapshot: isolated, timed, and never mistaking a crash or a gap for health."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from symphony_doctor.model.finding import Finding, Gap
 from symphony_doctor.model.report import CheckResult, Status
 
 DEADLINE = 20.0
-"""Seconds of CPU time that one rule may take: over a hundred times what the slowest needs on a large cluster."""
+"""Seconds of CPU time that one check may take: over a hundred times what the slowest needs on a large cluster."""
 
 MOST_FINDINGS = 100_000
-"""Findings and gaps that one rule may yield before it is taken for one that never ends, or two for each stream."""
+"""Findings and gaps that one check may yield before it is taken for one that never ends, or two for each stream."""
 
 _NO_NODE = Missing.of(Reason.NO_CONNECTION, detail="no node found")
 
@@ -31,7 +31,7 @@ _UNPROVEN = frozenset(State) - {State.ABSENT, State.NOT_ASKED}
 
 
 class Outcome(Struct, frozen=True):
-    """A rule's result and its findings."""
+    """A check's result and its findings."""
 
     check: Check
     result: CheckResult
@@ -46,7 +46,7 @@ class _Said(Struct, frozen=True):
 
 
 class _Unusable(Exception):  # noqa: N818 - named by what it is
-    """A rule yielded what is no finding and no gap."""
+    """A check yielded what is no finding and no gap."""
 
 
 def run(
@@ -56,26 +56,28 @@ def run(
     deadline: float = DEADLINE,
     parameters: Mapping[str, Mapping[str, float]] | None = None,
 ) -> tuple[Outcome, ...]:
-    """Run each rule and return its outcome, in the order given.
+    """Run each check and return its outcome, in the order given.
 
-    A rule that raises is ``crashed`` and keeps the findings that it had yielded before; one that does not
+    A check that raises is ``crashed`` and keeps the findings that it had yielded before; one that does not
     return within ``deadline`` seconds of CPU time, or yields without end, is ``crashed`` and keeps none. The others
-    run all the same. ``parameters`` are thresholds by rule code.
+    run all the same. ``parameters`` are thresholds by check code.
     """
-    rules = tuple(checks)
-    thresholds = {rule.code: dict((parameters or {}).get(rule.code, {})) for rule in rules}
+    selected_checks = tuple(checks)
+    thresholds = {check.code: dict((parameters or {}).get(check.code, {})) for check in selected_checks}
     outcomes = []
-    for rule, said in zip(
-        rules,
-        attempt_each((partial(_run_one, rule, cluster, thresholds[rule.code]) for rule in rules), deadline),
+    for check, said in zip(
+        selected_checks,
+        attempt_each(
+            (partial(_run_one, check, cluster, thresholds[check.code]) for check in selected_checks), deadline
+        ),
         strict=True,
     ):
         result = _Said((), (), said.text, said.seconds) if isinstance(said, Failure) else said
-        outcomes.append(Outcome(rule, _result(rule, result, cluster), result.findings))
+        outcomes.append(Outcome(check, _result(check, result, cluster), result.findings))
     return tuple(outcomes)
 
 
-def _result(rule: Check, said: _Said, cluster: Cluster) -> CheckResult:
+def _result(check: Check, said: _Said, cluster: Cluster) -> CheckResult:
     unproven = False
     if said.crash:
         status, reason = Status.CRASHED, said.crash
@@ -87,19 +89,19 @@ def _result(rule: Check, said: _Said, cluster: Cluster) -> CheckResult:
     else:
         status, reason = Status.PASSED, ""
     return CheckResult(
-        code=rule.code,
-        name=rule.name,
+        code=check.code,
+        name=check.name,
         status=status,
         reason=reason,
         duration_ms=round(said.seconds * 1000, 3),
-        origin=rule.origin,
+        origin=check.origin,
         unproven=unproven,
-        severity=rule.severity,
-        explanation=rule.explanation,
+        severity=check.severity,
+        explanation=check.explanation,
         gaps=tuple(said.gaps),
-        passed_on=_passed_on(said.gaps, cluster) if status is Status.SKIPPED and not rule.compares else (),
-        is_applicable=status in {Status.FAILED, Status.CRASHED} or Kind.POD not in rule.needs or _has_pods(cluster),
-        is_version_1=is_version_1(rule),
+        passed_on=_passed_on(said.gaps, cluster) if status is Status.SKIPPED and not check.compares else (),
+        is_applicable=status in {Status.FAILED, Status.CRASHED} or Kind.POD not in check.needs or _has_pods(cluster),
+        is_version_1=is_version_1(check),
     )
 
 
@@ -127,8 +129,8 @@ def _reason(gaps: Iterable[Gap]) -> str:
     return "; ".join(f"{', '.join(nodes)}: {why}" if nodes else why for why, nodes in nodes_by_why.items())
 
 
-def _run_one(rule: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Said:
-    if not cluster.nodes and not (rule.needs and CLUSTER_KINDS.issuperset(rule.needs)):
+def _run_one(check: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Said:
+    if not cluster.nodes and not (check.needs and CLUSTER_KINDS.issuperset(check.needs)):
         # nothing that could be wrong was seen, and nothing that could be right
         return _Said((), (Gap(None, _NO_NODE),), "", 0.0)
     findings: list[Finding] = []
@@ -138,10 +140,10 @@ def _run_one(rule: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Sa
     most = max(MOST_FINDINGS, 2 * len(cluster.streams))
     began = time.perf_counter()
     try:
-        for said in results_of(rule, cluster, thresholds):
+        for said in results_of(check, cluster, thresholds):
             sound = _sound(said)
             if isinstance(sound, Finding):
-                findings.append(_interned(with_shell_lines(sound, rule), parts))
+                findings.append(_interned(with_shell_lines(sound, check), parts))
             else:
                 gaps.append(sound)
             if len(findings) + len(gaps) > most:
@@ -150,7 +152,7 @@ def _run_one(rule: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Sa
         gaps.append(Gap(None, error.missing))
     except _Unusable as error:
         crash = str(error)
-    except BaseException as error:  # noqa: BLE001 - one rule's crash is not the run's
+    except BaseException as error:  # noqa: BLE001 - one check's crash is not the run's
         log_traceback(error)
         crash = describe(error)
     return _Said(tuple(findings), tuple(gaps), crash, time.perf_counter() - began)
@@ -170,7 +172,7 @@ def _interned(finding: Finding, parts: dict[Any, Any]) -> Finding:
 def _sound(said: object) -> Finding | Gap:
     """Return a finding or gap whose every field is of the type that it says. Raises ``_Unusable``.
 
-    Annotations bind nobody, and what a rule yields is sorted, joined and written by others.
+    Annotations bind nobody, and what a check yields is sorted, joined and written by others.
     """
     if not isinstance(said, Finding | Gap):
         raise _Unusable(f"yielded a {type(said).__name__}, not a Finding or a Gap")

@@ -1,4 +1,4 @@
-"""Chooses rules by code, prefix or name."""
+"""Chooses checks by code, prefix or name."""
 
 from __future__ import annotations
 
@@ -10,24 +10,26 @@ from symphony_doctor.model.judging import Judging
 
 
 def select(checks: Iterable[Check], wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
-    """Return the rules that ``wanted`` names (all, where it is empty) without those ``ignored`` names.
+    """Return the checks that ``wanted`` names (all, where it is empty) without those ``ignored`` names.
 
-    Each pattern is a code, a prefix of codes (``RT``) or a rule's name. Raises ``UnknownCode`` for
-    one that matches nothing, and ``UsageError`` where no rule is left: nothing looked at is no health.
+    Each pattern is a code, a prefix of codes (``RT``) or a check's name. Raises ``UnknownCode`` for
+    one that matches nothing, and ``UsageError`` where no check is left: nothing looked at is no health.
     """
     every = tuple(checks)
-    chosen = _matching(every, wanted) or {rule.code for rule in every}
+    chosen = _matching(every, wanted) or {check.code for check in every}
     left = chosen - _matching(every, ignored)
     if not left:
         raise UsageError("no checks to run: --ignore excludes all checks of --select")
-    return tuple(rule for rule in every if rule.code in left)
+    return tuple(check for check in every if check.code in left)
 
 
 def _matching(checks: tuple[Check, ...], patterns: Iterable[str]) -> set[str]:
     matched: set[str] = set()
     for pattern in patterns:
         text = pattern.strip()
-        codes = {rule.code for rule in checks if text and (is_of_family(rule.code, text.upper()) or rule.name == text)}
+        codes = {
+            check.code for check in checks if text and (is_of_family(check.code, text.upper()) or check.name == text)
+        }
         if not codes:
             near = _near(text, checks)
             raise UnknownCode(f"no check has the code, prefix or name {text!r}; {_hint(near)}")
@@ -36,10 +38,10 @@ def _matching(checks: tuple[Check, ...], patterns: Iterable[str]) -> set[str]:
 
 
 def _near(text: str, checks: Iterable[Check]) -> str | None:
-    """Return the code or the name of a rule that may have been meant."""
+    """Return the code or the name of a check that may have been meant."""
     import difflib  # noqa: PLC0415 - only after a typing error
 
-    known = [word for rule in checks for word in (rule.code, rule.name)]
+    known = [word for check in checks for word in (check.code, check.name)]
     for written in (text.upper(), text):
         found = difflib.get_close_matches(written, known, len(known))
         if found:
@@ -54,16 +56,16 @@ def _hint(near: str | None) -> str:
 
 
 def check_judging(judging: Judging, checks: Iterable[Check]) -> None:
-    """Raise ``UnknownCode`` for a code that no rule has, ``UsageError`` for a threshold that its rule has not."""
-    rules = {rule.code: rule for rule in checks}
+    """Raise ``UnknownCode`` for a code that no check has, ``UsageError`` for a threshold that its check has not."""
+    by_code = {check.code: check for check in checks}
     thresholds = [(each.code, each.where) for each in judging.thresholds]
     for code, where in (*thresholds, *((each.code, each.where) for each in judging.mutes)):
-        if code not in rules:
-            word = _near(code, rules.values())
-            near = next((rule.code for rule in rules.values() if word in {rule.code, rule.name}), None)
+        if code not in by_code:
+            word = _near(code, by_code.values())
+            near = next((check.code for check in by_code.values() if word in {check.code, check.name}), None)
             raise UnknownCode(f"{where}: no check has the code {code!r}; {_hint(near)}")
     for each in judging.thresholds:
-        names = [parameter.name for parameter in rules[each.code].parameters]
+        names = [parameter.name for parameter in by_code[each.code].parameters]
         if each.name not in names:
             has = f"its thresholds are {', '.join(names)}" if names else "it has no thresholds"
             raise UsageError(f"{each.where}: {each.code} has no threshold {each.name!r}: {has}")

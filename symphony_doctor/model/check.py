@@ -83,7 +83,7 @@ class Check(Struct, frozen=True):
             raise ValueError(fault)
 
     def __call__(self, cluster: Cluster, **parameters: float) -> Iterable[Finding | Gap]:
-        """Run the rule over a snapshot."""
+        """Run the check over a snapshot."""
         return self.function(cluster, **parameters)
 
 
@@ -102,30 +102,30 @@ def fault_in_identity(code: str, name: str) -> str | None:
     return None
 
 
-def _fault(rule: Check) -> str | None:
+def _fault(check: Check) -> str | None:
     """Return the error message for the first invalid field of a check; ``None`` if all are valid."""
-    fault = fault_in_identity(rule.code, rule.name)
+    fault = fault_in_identity(check.code, check.name)
     if fault is not None:
         return fault
     typed: tuple[tuple[str, Iterable[object], type], ...] = (
-        ("severity", (rule.severity,), Severity),
-        ("needs", rule.needs, Kind),
-        ("explained_by", rule.explained_by, Because),
-        ("parameters", rule.parameters, Parameter),
-        ("transient", (rule.transient,), bool),
-        ("compares", (rule.compares,), bool),
-        ("repairs_start", (rule.repairs_start,), bool),
-        ("protects_data", (rule.protects_data,), bool),
+        ("severity", (check.severity,), Severity),
+        ("needs", check.needs, Kind),
+        ("explained_by", check.explained_by, Because),
+        ("parameters", check.parameters, Parameter),
+        ("transient", (check.transient,), bool),
+        ("compares", (check.compares,), bool),
+        ("repairs_start", (check.repairs_start,), bool),
+        ("protects_data", (check.protects_data,), bool),
     )
     for what, values, expected in typed:
         for value in values:
             if not isinstance(value, expected):
-                return f"check {rule.code}: {what}: {value!r}: expected a {expected.__name__}"
-    for parameter in rule.parameters:
+                return f"check {check.code}: {what}: {value!r}: expected a {expected.__name__}"
+    for parameter in check.parameters:
         if not _is_number(parameter.default):
-            return f"check {rule.code}: threshold {parameter.name} needs a number as its default"
-    if not rule.title or not rule.explanation:
-        return f"check {rule.code}: its function needs a docstring, which is the explanation of the check"
+            return f"check {check.code}: threshold {parameter.name} needs a number as its default"
+    if not check.title or not check.explanation:
+        return f"check {check.code}: its function needs a docstring, which is the explanation of the check"
     return None
 
 

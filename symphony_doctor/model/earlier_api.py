@@ -42,19 +42,19 @@ def _may_be_version_1(function: Callable[..., object]) -> bool:
     }
 
 
-def is_version_1(rule: Check) -> bool:
+def is_version_1(check: Check) -> bool:
     """Tell whether the module or the package of a check declares version 1."""
-    return declared_version(_namespace(rule.function)) == 1
+    return declared_version(_namespace(check.function)) == 1
 
 
-def results_of(rule: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> Iterator[Finding | Gap]:
+def results_of(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> Iterator[Finding | Gap]:
     """Run a check. A check for version 1 gets no nats.config at all if the client port is unknown, as it expects."""
-    if not _may_be_version_1(rule.function):
-        yield from rule(cluster, **thresholds)
+    if not _may_be_version_1(check.function):
+        yield from check(cluster, **thresholds)
         return
     adapted = _without_unknown_clients(cluster)
     try:
-        yield from rule(adapted if is_version_1(rule) else cluster, **thresholds)
+        yield from check(adapted if is_version_1(check) else cluster, **thresholds)
     except AttributeError as error:
         # for a module that declares no version, only this error shows that it relies on the port
         unknown = [now for now, then in zip(adapted.nodes, cluster.nodes, strict=True) if now is not then]
@@ -72,11 +72,11 @@ def _without_unknown_clients(cluster: Cluster) -> Cluster:
     return structs.replace(cluster, nodes=tuple(nodes))
 
 
-def with_shell_lines(finding: Finding, rule: Check) -> Finding:
+def with_shell_lines(finding: Finding, check: Check) -> Finding:
     """Return a finding whose commands keep the meaning that strings had in version 1: lines for a shell."""
     if not any(isinstance(each, str) for remedy in finding.remedies for each in remedy.commands):
         return finding
-    remedies = (structs.replace(each, commands=_lines(each.commands, rule.function)) for each in finding.remedies)
+    remedies = (structs.replace(each, commands=_lines(each.commands, check.function)) for each in finding.remedies)
     return structs.replace(finding, remedies=tuple(remedies))
 
 

@@ -15,7 +15,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class EvidenceMissing(Exception):  # noqa: N818 - it is a signal to the engine, not a fault
-    """Raised by ``Missing.get``; only the engine catches it, and skips the rule with the reason."""
+    """Raised by ``Missing.get``; only the engine catches it, and skips the check with the reason."""
 
     def __init__(self, missing: Missing) -> None:
         super().__init__(missing.why)

@@ -16,7 +16,7 @@ WIDTH: Final = 80
 class Renderer(Protocol):
     """Turns a report into a document; what a format has no use for it ignores.
 
-    ``verbosity`` is -1 for one line, 0, or 1 and more for every rule; ``terminal`` tells whether a
+    ``verbosity`` is -1 for one line, 0, or 1 and more for every check; ``terminal`` tells whether a
     person looks at it right away, and not a pipe or a file.
     """
 

@@ -15,7 +15,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._words import listing, one_line, paragraphs, plural, shorten
 
 _ALIKE: Final = 3
-"""From so many root findings of one rule on, they are shown as one problem with its cases."""
+"""From so many root findings of one check on, they are shown as one problem with its cases."""
 
 _MOST_CASES: Final = 8
 _MOST_EVIDENCE: Final = 6
@@ -69,7 +69,7 @@ def _frame(blocks: tuple[Block, ...]) -> tuple[Block | str, ...]:
 
 
 class Problem(Struct, frozen=True):
-    """One or more root findings of one rule, and the findings that they explain, as harmless text.
+    """One or more root findings of one check, and the findings that they explain, as harmless text.
 
     ``cases`` are the titles where there is more than one finding, ``more_cases`` the number of those
     that are not listed; ``left_out`` counts the lines of evidence that are not in ``evidence``. ``roots`` are

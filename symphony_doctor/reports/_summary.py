@@ -97,7 +97,7 @@ _SOURCES: Final = {"files": "files", "nats": "NATS", "info": "INFO"}
 """The sources that every node can be looked at by, and what they are called."""
 
 _LABELS: Final = {**_SOURCES, "http": "HTTP", "account": "STATZ"}
-"""The UI ports are named where they answered; that they did not is said by the rule about them."""
+"""The UI ports are named where they answered; that they did not is said by the check about them."""
 
 _OUTCOMES: Final = {
     "passed": Status.PASSED,
@@ -279,7 +279,7 @@ def one_line_verdict(report: Report) -> str:
 def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
     """Return what was looked at, what was not and why, and what failed by itself."""
     crashed = [
-        Line("CRASHED", f"{_rule(result)}: {one_line(result.reason)}", loud=True)
+        Line("CRASHED", f"{_check_label(result)}: {one_line(result.reason)}", loud=True)
         for result in report.results_of(Status.CRASHED)
     ]
     broken = [Line("Unusable", one_line(problem), loud=True) for problem in report.problems]
@@ -358,7 +358,7 @@ def _needed(report: Report) -> tuple[CheckResult, ...]:
 
 
 def _not_given(report: Report) -> tuple[CheckResult, ...]:
-    """Return the rules about what nobody gave, such as a load balancer, where all nodes were looked at in every way."""
+    """Return the checks that lack only optional input, such as a load balancer, if every node was fully read."""
     if any(not {"files", "nats"} <= set(node.sources) for node in report.nodes):
         return ()
     return tuple(each for each in report.applicable if each.status is Status.SKIPPED and not each.unproven)
@@ -426,9 +426,9 @@ def _evidence_summary(report: Report) -> str:
     outcomes = ", ".join(
         f"{count} {word}" for word, status in _OUTCOMES.items() if (count := len(report.results_of(status)))
     )
-    rules = plural(len(report.results), "check")
+    counted = plural(len(report.results), "check")
     read_from = _sources(report, (*_SOURCES, *others), given=True)
-    return f"{read_from or 'nothing'}; {rules}{f': {outcomes}' if outcomes else ''}"
+    return f"{read_from or 'nothing'}; {counted}{f': {outcomes}' if outcomes else ''}"
 
 
 def _missing_evidence(report: Report) -> list[Line]:
@@ -451,7 +451,7 @@ def _of(nodes: list[str], every: list[str]) -> str:
     return f"all {len(every)} nodes" if len(nodes) == len(every) > 1 else listing(nodes)
 
 
-def _rule(result: CheckResult) -> str:
+def _check_label(result: CheckResult) -> str:
     origin = one_line(result.origin)
     return f"{one_line(result.code)} {one_line(result.name)}{f' ({origin})' if origin else ''}"
 
@@ -465,7 +465,7 @@ def _by_reason(label: str, results: Iterable[CheckResult]) -> list[Line]:
 
 
 def missing_lines(every: Iterable[NodeCoverage], said: str) -> list[Line]:
-    """Return what could not be had of nodes, but for what the reasons of rules already say."""
+    """Return what could not be had of nodes, but for what the reasons of checks already say."""
     nodes: dict[str, list[str]] = {}
     for node in every:
         for missing in node.missing:

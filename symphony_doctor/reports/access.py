@@ -1,4 +1,4 @@
-"""The page of `self-test`: what this access can see, which rules are blind, and what would open their eyes."""
+"""The page of `self-test`: what this access can see, which checks are blind, and what would open their eyes."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _UNASKED: Final = frozenset({State.NOT_ASKED})
 
 
 def access_page(cluster: Cluster, report: Report, checks: tuple[Check, ...], *, width: int = 80) -> str:
-    """Return the page as plain text: a table of nodes by sources, what is missing and why, the rules that are blind."""
+    """Return the page as plain text: a table of nodes by sources, the missing evidence, and the skipped checks."""
     columns = max(width, _NARROWEST)
     means = _wrapped(f"Access: {words}", columns, 0) if (words := access_words(report)) else ()
     lines = [_heading(cluster), *means, "", *_table(cluster), *_reasons(cluster, columns)]
@@ -104,7 +104,7 @@ def _reasons(cluster: Cluster, columns: int) -> Iterator[str]:
 
 
 def _blind(cluster: Cluster, checks: list[Check]) -> Iterator[tuple[str, list[str]]]:
-    """Yield what would let rules decide, and the codes of those rules, the most rules first."""
+    """Yield what would let checks decide, and the codes of those checks, the most checks first."""
     by_hint: dict[str, list[str]] = {}
     for check in checks:
         by_hint.setdefault(_hint(cluster, check), []).append(one_line(check.code))

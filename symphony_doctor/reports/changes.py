@@ -13,7 +13,7 @@ from symphony_doctor.reports._words import listing, one_line
 def change_lines(before: Report | None, now: Report) -> Iterator[str]:
     """Yield a line for each finding that is new, gone, or of another severity; at first the verdict.
 
-    What a rule had found that cannot decide any more is said to be not known, and not to be gone.
+    What a check had found that cannot decide any more is said to be not known, and not to be gone.
     """
     at = datetime.fromtimestamp(now.generated_at, UTC).strftime("%H:%M:%S")
     if before is None:

@@ -19,7 +19,7 @@ _NARROWEST: Final = 20
 
 
 def list_checks(checks: Iterable[Check], *, verbose: bool = False) -> str:
-    """Return the rules as a table; ``verbose`` adds what each needs and where it is from."""
+    """Return the checks as a table; ``verbose`` adds what each needs and where it is from."""
     every = list(checks)
     headers = ["code", "name", "severity", "title", *(["needs", "origin"] if verbose else [])]
     rows = [
@@ -35,7 +35,7 @@ def list_checks(checks: Iterable[Check], *, verbose: bool = False) -> str:
 
 
 def explain_check(check: Check, *, width: int = 80) -> str:
-    """Return the page of one rule: its explanation wrapped to ``width``, and its metadata."""
+    """Return the page of one check: its explanation wrapped to ``width``, and its metadata."""
     columns = max(width, _NARROWEST)
     head = f"{one_line(check.code)} {one_line(check.name)} ({check.severity.word})"
     pages = [_paragraph(text, columns) for text in printable(check.explanation).strip("\n").split("\n\n")]
@@ -66,7 +66,7 @@ def _wrap(text: str, width: int, hanging: str = "") -> str:
 
 
 def needs_words(check: Check) -> str:
-    """Name the kinds of evidence that a rule needs."""
+    """Name the kinds of evidence that a check needs."""
     return ", ".join(kind.value.replace("_", " ") for kind in check.needs)
 
 
@@ -74,7 +74,7 @@ TRANSIENT: Final = "by itself while a cluster starts; `run --wait 5m` waits for 
 
 
 def because_words(explained_by: Iterable[Because]) -> str:
-    """Group what explains a rule by what the two must share: ``QU001, QU002 on the same nodes``."""
+    """Group what explains a check by what the two must share: ``QU001, QU002 on the same nodes``."""
     codes: dict[str, list[str]] = {}
     for because in explained_by:
         shared = " ".join(words for flag, words in _SHARED.items() if flag in because.same)

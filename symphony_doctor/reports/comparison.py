@@ -18,7 +18,7 @@ SCHEMA: Final = "symphony-doctor/compare/v1"
 class Comparison(Struct, frozen=True):
     """Findings by what became of them; ``changed`` are (before, after) of those whose severity is another.
 
-    ``undecided`` are rules that decided before and cannot now: what they found may still be there, so it is not in
+    ``undecided`` are checks that decided before and cannot now: what they found may still be there, so it is not in
     ``gone`` but in ``unknown``.
     """
 

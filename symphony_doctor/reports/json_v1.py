@@ -127,7 +127,7 @@ class ClusterV1(Struct, frozen=True):
 
 
 class SummaryV1(Struct, frozen=True):
-    """Findings by severity, explained ones included; rules by outcome; the nodes that each source covers."""
+    """Findings by severity, explained ones included; checks by outcome; the nodes that each source covers."""
 
     critical: int
     error: int
@@ -141,7 +141,7 @@ class SummaryV1(Struct, frozen=True):
 
 
 class CheckV1(Struct, frozen=True):
-    """The outcome of a rule. ``unproven``: skipped for want of evidence that was asked for."""
+    """The outcome of a check. ``unproven``: skipped for want of evidence that was asked for."""
 
     code: str
     name: str

@@ -1,4 +1,4 @@
-"""JUnit XML, as CI systems read it: each rule is a test case, what it found are its failures."""
+"""JUnit XML, as CI systems read it: each check is a test case, what it found are its failures."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _FORBIDDEN: Final = re.compile(r"[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U00
 
 
 def to_junit(report: Report) -> str:
-    """Render a report as one test suite. A finding above info is a failure, a crashed rule an error."""
+    """Render a report as one test suite. A finding above info is a failure, a crashed check an error."""
     suites = Element("testsuites")
     suite = SubElement(suites, "testsuite", _attributes(report))
     for result in report.results:
@@ -70,7 +70,7 @@ def _case(suite: Element, result: CheckResult, findings: list[ReportedFinding], 
 
 
 def _is_muted(findings: list[ReportedFinding], muted: list[ReportedFinding]) -> bool:
-    """Tell whether all that a rule found above info is muted."""
+    """Tell whether all that a check found above info is muted."""
     return bool(muted) and all(found.severity is Severity.INFO for found in findings)
 
 

@@ -41,9 +41,9 @@ def to_prometheus(report: Report) -> str:
             sources.labels(cluster, one_line(node.name), source).set(1)
     gauge("run_timestamp_seconds", "Time of the diagnosis.").labels(cluster).set(report.generated_at)
     gauge("nodes", "Number of known nodes.").labels(cluster).set(len(report.nodes))
-    rules = gauge("rules", "Number of checks by status.", "status")
+    by_status = gauge("rules", "Number of checks by status.", "status")
     for status in Status:
-        rules.labels(cluster, status.value).set(len(report.results_of(status)))
+        by_status.labels(cluster, status.value).set(len(report.results_of(status)))
     findings = gauge("findings", "Number of findings by severity, including related findings.", "severity")
     for severity in Severity:
         findings.labels(cluster, severity.word).set(report.count(severity))

@@ -20,7 +20,7 @@ _STAYS = "needs a repair"
 def waiting_lines(before: Report | None, now: Report, transient: AbstractSet[str], left: float) -> Iterator[str]:
     """Yield what keeps a report from healthy, with ``left`` seconds to go; nothing where that is as it was before.
 
-    ``transient`` are the codes of the rules that see what passes by itself while a cluster starts: the
+    ``transient`` are the codes of the checks that see what passes by itself while a cluster starts: the
     specification's section on starting says that nodes retry for several minutes until there is a quorum.
     """
     if before is not None and _state(before) == _state(now):

@@ -65,7 +65,7 @@ _MOST: Final[Mapping[str, tuple[int, int]]] = {
 }
 """How many there may be of something in a bundle of no size, and how many bytes of the bundle each further one needs.
 
-Of real ones each takes at least twice that, and clusters have some five nodes. Rules compare what there is with each
+Of real ones each takes at least twice that, and clusters have some five nodes. Checks compare what there is with each
 other: without this a file of some kilobytes could hold thousands of nodes.
 """
 

@@ -2,7 +2,7 @@
 
 A server that restarts between two requests is two servers; during an election two servers name different leaders, or
 none; an account that is just being added is in a server's list and was not yet in its directory. What is the same when
-it is looked at once more is a fault for the rules to judge; what is another contradiction by then is no evidence.
+it is looked at once more is a fault for the checks to judge; what is another contradiction by then is no evidence.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def contradictions(observations: Iterable[Observation]) -> Contradictions:
 def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> tuple[Observation, ...]:
     """Return the second look, without what contradicts itself in another way than the ``first`` time. Pure.
 
-    Who names no leader contradicts nobody: that is for the rules.
+    Who names no leader contradicts nobody: that is for the checks.
     """
     every = tuple(again)
     now = contradictions(every)

@@ -1,6 +1,6 @@
-"""For tests of rules: a healthy snapshot to change, one rule by its code, evidence taken away.
+"""For tests of checks: a healthy snapshot to change, one check by its code, evidence taken away.
 
-A test of a rule is: take ``healthy()``, change one thing with ``changed()``, ``judge()`` the rule::
+A test of a check is: take ``healthy()``, change one thing with ``changed()``, ``judge()`` the check::
 
     cluster = changed(healthy(), "node3", cluster_name=Seen("other", "VARZ"))
     assert [f.nodes for f in judge("RT001", cluster).findings] == [("node3",)]

@@ -1,4 +1,4 @@
-"""One rule by its code on a snapshot; a snapshot changed, or with evidence taken away."""
+"""One check by its code on a snapshot; a snapshot changed, or with evidence taken away."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ TAKEN = Missing(State.TIMED_OUT, "taken away by a test")
 
 @cache
 def installed_checks() -> tuple[Check, ...]:
-    """Return every rule that is installed, the built-in ones and those of other distributions."""
+    """Return every check that is installed, the built-in ones and those of other distributions."""
     return load(installed_providers()).checks
 
 
 def judge(code: str, cluster: Cluster, checks: Iterable[Check] | None = None) -> Outcome:
-    """Run the rule with that code over a snapshot and return its outcome.
+    """Run the check with that code over a snapshot and return its outcome.
 
-    Raises ``LookupError`` where no rule has the code, and ``AssertionError`` where the rule crashes.
+    Raises ``LookupError`` where no check has the code, and ``AssertionError`` where the check crashes.
     """
-    for rule in installed_checks() if checks is None else checks:
-        if rule.code == code:
-            outcome = run([rule], cluster)[0]
+    for check in installed_checks() if checks is None else checks:
+        if check.code == code:
+            outcome = run([check], cluster)[0]
             if outcome.result.status is Status.CRASHED:
                 raise AssertionError(f"{code} crashed: {outcome.result.reason}")
             return _rendered(outcome, Renderer(cluster))
-    raise LookupError(f"no rule has the code {code}")
+    raise LookupError(f"no check has the code {code}")
 
 
 def judge_all(cluster: Cluster) -> dict[str, Outcome]:
-    """Run every installed rule over a snapshot at once, and return the outcomes by their codes.
+    """Run every installed check over a snapshot at once, and return the outcomes by their codes.
 
-    Raises ``AssertionError`` where a rule crashes.
+    Raises ``AssertionError`` where a check crashes.
     """
     renderer = Renderer(cluster)
     outcomes = {each.result.code: _rendered(each, renderer) for each in run(installed_checks(), cluster)}

@@ -1,4 +1,4 @@
-"""For tests of rules: a load balancer in front of a snapshot, by the text of its configuration."""
+"""For tests of checks: a load balancer in front of a snapshot, by the text of its configuration."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.check_selection import load_rules, not_loaded
+from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.gather import cluster_of, gather
 from symphony_doctor.workflows.next_command import credentials_command
 
@@ -66,8 +66,8 @@ if TYPE_CHECKING:
 
 
 def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> tuple[Report, BundleFile, BundleFile]:
-    """Return the report on a cluster by all rules, and that report as `run` writes it: as JSON and as text."""
-    loaded = load_rules((), judging)
+    """Return the report on a cluster by all checks, and that report as `run` writes it: as JSON and as text."""
+    loaded = load_checks((), judging)
     # mutes are for who sees them every day: support is told of everything
     published = replace(judging, mutes=())
     report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=published)

@@ -13,8 +13,8 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 
 
-def load_rules(directories: tuple[Path, ...], judging: Judging = DEFAULT_JUDGING) -> Loaded:
-    """Load the installed rules and those of the directories named; what is to be judged otherwise has to be theirs."""
+def load_checks(directories: tuple[Path, ...], judging: Judging = DEFAULT_JUDGING) -> Loaded:
+    """Load the installed checks and those of the directories named; what is to be judged otherwise has to be theirs."""
     loaded = load(providers(directories))
     try:
         check_judging(judging, loaded.checks)
@@ -24,17 +24,17 @@ def load_rules(directories: tuple[Path, ...], judging: Judging = DEFAULT_JUDGING
 
 
 def providers(directories: tuple[Path, ...]) -> tuple[Provider, ...]:
-    """Return where rules come from: what is installed, and the directories named."""
+    """Return where checks come from: what is installed, and the directories named."""
     return (*installed_providers(), *(directory_provider(each) for each in directories))
 
 
 def not_loaded(loaded: Loaded) -> tuple[str, ...]:
-    """Say of each provider or rule that cannot be used which it is and why."""
+    """Say of each provider or check that cannot be used which it is and why."""
     return tuple(f"checks of {broken.origin}: {broken.error}" for broken in loaded.broken)
 
 
 def choose(loaded: Loaded, wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
-    """Choose of the rules that were loaded; a code that no rule has may be that of one that could not be."""
+    """Choose of the checks that were loaded; a code that no check has may be that of one that could not be."""
     try:
         return select(loaded.checks, wanted, ignored)
     except UnknownCode as error:

@@ -34,7 +34,7 @@ from symphony_doctor.safety.stopping import Stopping, stopping
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.check_selection import load_rules
+from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.repair import cluster_title
@@ -120,7 +120,7 @@ class SignerSearch(Struct, frozen=True):
             words = f"{plural(len(key.endpoints), 'server')} accepted the key"
             self.journal.append(replace(entry, at=journals.now(), phase=journals.DONE, words=words))
         self.tell(f"{words}. To remove it: symphony-doctor fix undo {entry.step}")
-        rediagnose = partial(diagnose_with_snapshot, self.request, load_rules(()).checks, self.known)
+        rediagnose = partial(diagnose_with_snapshot, self.request, load_checks(()).checks, self.known)
         if shell is not None and not await caught_up(rediagnose, shell.name):
             self.tell(f"{shell.name} is not healthy after its restart. Run `symphony-doctor run`")
         return key.seed

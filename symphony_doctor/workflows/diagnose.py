@@ -87,7 +87,7 @@ async def diagnose_with_snapshot(
     hosts: NodeHosts | None = None,
 ) -> tuple[Report, Cluster]:
     """Do as ``look``, and return the snapshot too."""
-    rules, reasons = tuple(checks), tuple(problems)
+    selected_checks, reasons = tuple(checks), tuple(problems)
     until = time.monotonic() + wait
     before: Report | None = None
     while True:
@@ -95,12 +95,12 @@ async def diagnose_with_snapshot(
         cluster, stopped = (
             await observe_or_stop(request, known) if stoppable else (await observe(request, known, hosts), False)
         )
-        report = replace(judge(request, rules, cluster, problems=reasons), is_interrupted=stopped)
+        report = replace(judge(request, selected_checks, cluster, problems=reasons), is_interrupted=stopped)
         if stopped:
             tell_interrupted()
         if stopped or report.is_healthy or time.monotonic() >= until:
             return report, cluster
-        tell_waiting(before, report, rules, until - time.monotonic(), known)
+        tell_waiting(before, report, selected_checks, until - time.monotonic(), known)
         before = report
         pause = min(pause_after(time.process_time() - began, _PAUSE), max(0.0, until - time.monotonic()))
         if await (pause_or_stop(pause) if stoppable else asyncio.sleep(pause, result=False)):
@@ -108,11 +108,11 @@ async def diagnose_with_snapshot(
             return replace(report, is_interrupted=True), cluster
 
 
-def judge(request: Request, rules: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:
+def judge(request: Request, checks: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:
     """Run checks on a snapshot, and return the report with commands for the doctor's machine."""
     surroundings = surroundings_of(request, cluster)
     with checking_notice(cluster):
-        return diagnose(rules, cluster, problems=problems, judging=request.judging, surroundings=surroundings)
+        return diagnose(checks, cluster, problems=problems, judging=request.judging, surroundings=surroundings)
 
 
 def surroundings_of(request: Request, cluster: Cluster) -> Surroundings:

@@ -152,7 +152,7 @@ async def pause_or_stop(seconds: float) -> bool:
 
 
 def cluster_of(seen: Snapshot) -> Cluster:
-    """Join what was seen to the cluster that rules look at."""
+    """Join what was seen to the cluster that checks look at."""
     cluster = assemble(seen.observations, seen.observed_at, Scope(seen.network, seen.credentials, seen.files))
     if seen.earlier is None:
         return cluster

@@ -39,7 +39,7 @@ from symphony_doctor.safety.preflight import Room
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.check_selection import load_rules
+from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join_checks import check_plan, check_stops
 
@@ -286,12 +286,12 @@ def _summary(site: Site) -> Iterable[str]:
 
 
 async def _diagnose(request: Request, known: Secrets, tell: Tell, *, is_whole: bool) -> int:
-    """Report what the rules still find, as soon as nothing changes by itself any more."""
+    """Report what the checks still find, as soon as nothing changes by itself any more."""
     loop = asyncio.get_running_loop()
     # replicas that were left out do not come by themselves
     until = loop.time() + (_HEALTHY_WITHIN if is_whole else 0)
     while True:
-        report = diagnose(load_rules(()).checks, await observe(request, known))
+        report = diagnose(load_checks(()).checks, await observe(request, known))
         found = [each for each in report.findings if each.severity >= Severity.ERROR]
         if not found or loop.time() > until:
             break

@@ -24,7 +24,7 @@ from symphony_doctor.sources.files.file_system import FileSystem, Kind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.check_selection import choose, load_rules
+from symphony_doctor.workflows.check_selection import choose, load_checks
 from symphony_doctor.workflows.gather import cluster_of, gather, observe
 
 _FAMILIES: Final = ("CF", "ID", "RT")
@@ -66,9 +66,9 @@ async def check_plan(plan: JoinPlan, known: Secrets, access: JoinAccess | None) 
 
     ``access`` is ``None`` for a join that stops no node.
     """
-    rules = choose(load_rules(()), _FAMILIES, ())
+    checks = choose(load_checks(()), _FAMILIES, ())
     planned = await _read(plan.nodes, known, is_planned=True)
-    before, after = diagnose(rules, await _read(plan.nodes, known, is_planned=False)), diagnose(rules, planned)
+    before, after = diagnose(checks, await _read(plan.nodes, known, is_planned=False)), diagnose(checks, planned)
     present = {(each.code, each.finding.title) for each in before.findings}
     found = [
         f"{each.code} {each.finding.title}"

@@ -54,7 +54,7 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
-from symphony_doctor.workflows.check_selection import load_rules, providers
+from symphony_doctor.workflows.check_selection import load_checks, providers
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge, surroundings_of
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
@@ -72,7 +72,7 @@ class RepairSetting(Struct, frozen=True):
     """Context of a repair: the request, all checks, and the secrets of the run."""
 
     request: Request
-    rules: tuple[Check, ...]
+    checks: tuple[Check, ...]
     known: Secrets
     providers: tuple[Provider, ...] = ()
 
@@ -106,10 +106,10 @@ def executor_of(
     cluster: Cluster,
     tell_outcome: Callable[[Outcome], None] = lambda _: None,
 ) -> Executor:
-    """Return what carries out a plan; it looks with every rule, whatever was selected."""
+    """Return what carries out a plan; it looks with every check, whatever was selected."""
 
     async def rediagnose() -> Diagnosis:
-        report, cluster = await _rediagnose(setting, setting.rules)
+        report, cluster = await _rediagnose(setting, setting.checks)
         return Diagnosis(cluster, report)
 
     def say(text: str) -> None:
@@ -193,7 +193,7 @@ _ROUNDS = 4
 async def diagnose_and_repair(
     setting: RepairSetting,
     repair_options: RepairOptions,
-    rules: Iterable[Check],
+    checks: Iterable[Check],
     problems: Iterable[str],
     wait: float,
     notify: Callable[[str], None],
@@ -207,7 +207,7 @@ async def diagnose_and_repair(
     With ``--restart`` this goes on as long as it helps: a node that is back can have faults that nobody saw, and what
     was refused may be possible now.
     """
-    chosen, reasons = tuple(rules), tuple(problems)
+    chosen, reasons = tuple(checks), tuple(problems)
     setting = replace(setting, request=with_absolute_paths(setting.request))
     report, cluster = await diagnose_with_snapshot(setting.request, chosen, setting.known, problems=reasons, wait=wait)
     if not repair_options.dry_run:
@@ -230,9 +230,9 @@ async def diagnose_and_repair(
         if restarts and not has_differences:
             # without a repair the last look still holds, but a restart depends on more than the selected checks
             seen = (
-                await _rediagnose(setting, setting.rules)
+                await _rediagnose(setting, setting.checks)
                 if fresh
-                else (judge(setting.request, setting.rules, cluster), cluster)
+                else (judge(setting.request, setting.checks, cluster), cluster)
             )
             restarted = await _restart(setting, repair_options, fresh, seen, notify, failed_restarts, chosen)
         has_restarted = bool(restarted)
@@ -278,24 +278,24 @@ async def _remove_left_keys(
 
 
 async def _rediagnose(
-    setting: RepairSetting, rules: Iterable[Check], problems: Iterable[str] = ()
+    setting: RepairSetting, checks: Iterable[Check], problems: Iterable[str] = ()
 ) -> tuple[Report, Cluster]:
     """Diagnose again, at the present addresses of containers."""
     request = setting.request
     if any(each.container is not None or isinstance(each.host, ContainerHost) for each in request.directories):
         directories = await asyncio.to_thread(with_containers, request.directories, request.environment)
         request = replace(request, directories=directories)
-    return await diagnose_with_snapshot(request, rules, setting.known, problems=problems)
+    return await diagnose_with_snapshot(request, checks, setting.known, problems=problems)
 
 
 async def _settled(
-    setting: RepairSetting, rules: tuple[Check, ...], problems: tuple[str, ...], known: set[str], *, is_electing: bool
+    setting: RepairSetting, checks: tuple[Check, ...], problems: tuple[str, ...], known: set[str], *, is_electing: bool
 ) -> tuple[Report, Cluster]:
     """Look until nothing changes by itself any more, or time is over."""
     until = time.monotonic() + SETTLE
     while True:
         began = time.process_time()
-        left, cluster = await _rediagnose(setting, rules, problems)
+        left, cluster = await _rediagnose(setting, checks, problems)
         # what only shows while servers follow a change is not what is left
         fresh = [found for found in left.findings if found.id not in known and found.severity >= Severity.ERROR]
         # while an election is under way some checks cannot tell
@@ -314,7 +314,7 @@ async def _restart(
     chosen: Iterable[Check],
 ) -> frozenset[str]:
     async def rediagnose() -> tuple[Report, Cluster]:
-        return await _rediagnose(setting, setting.rules)
+        return await _rediagnose(setting, setting.checks)
 
     return await restart_nodes(
         shells_of(setting.request, repair_options, seen[1]),
@@ -324,7 +324,7 @@ async def _restart(
         lambda question: repair_options.yes or (sys.stdin.isatty() and confirm(question)),
         lambda text: print_message(text, setting.known, notify),
         failed_restarts,
-        {each.code for each in setting.rules} - {each.code for each in chosen} | repair_options.others(seen[0]),
+        {each.code for each in setting.checks} - {each.code for each in chosen} | repair_options.others(seen[0]),
     )
 
 
@@ -502,7 +502,7 @@ async def _undo_group(
         request = request_of()
         cluster = await observe(request, known)
         repair_access = repair_access_of(request, repair_options, cluster)
-    setting = RepairSetting(request, load_rules((), request.judging).checks, known, providers(()))
+    setting = RepairSetting(request, load_checks((), request.judging).checks, known, providers(()))
     if cluster.nodes:
         await _remove_left_keys(setting, repair_options, cluster, print_to_stderr)
     executor = executor_of(setting, repair_options, repair_access, actions, journal, print_to_stderr, cluster)

@@ -1,6 +1,6 @@
 """What the doctor may say of a set of faults, and what it must. A pure function of the plan and the report.
 
-The rule of scoring. Looked at are the root findings: those above info that no other finding explains.
+The check of scoring. Looked at are the root findings: those above info that no other finding explains.
 
 - A root finding is right if it belongs to an injected fault by its code and by its nodes: every node that it
   names is one that a fault with that code was done to. RT006 is about two nodes: it is right if two nodes that were

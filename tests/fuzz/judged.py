@@ -1,4 +1,4 @@
-"""What was read goes all the way: every rule judges it, and every format shows it."""
+"""What was read goes all the way: every check judges it, and every format shows it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _EVIDENCE: Final = {
 
 
 def judged(seen: Snapshot) -> Report:
-    """Judge a snapshot and write it in every format; no rule may crash, and no format may fail."""
+    """Judge a snapshot and write it in every format; no check may crash, and no format may fail."""
     report = diagnose(installed_checks(), cluster_of(seen))
     crashed = [f"{each.code}: {each.reason}" for each in report.results if each.status is Status.CRASHED]
     assert crashed == [], crashed

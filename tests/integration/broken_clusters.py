@@ -1,4 +1,4 @@
-"""Records every kind of broken cluster on which the tests of rules get commands: a plugin for pytest.
+"""Records every kind of broken cluster on which the tests of checks get commands: a plugin for pytest.
 
 So the tests of a check also give the evidence that `test_hostile_names.py` and `test_gate.py` need, too.
 """
@@ -22,7 +22,7 @@ RECORD = "BROKEN_CLUSTERS"
 """The environment variable that names the file to write."""
 
 Shape: TypeAlias = tuple[str, frozenset[tuple[str, ...]]]
-"""A rule's code, and the first words of its commands."""
+"""A check's code, and the first words of its commands."""
 
 Broken: TypeAlias = dict[Shape, Cluster]
 
@@ -30,7 +30,7 @@ _found: Broken = {}
 
 
 def shape_of(outcome: Outcome) -> Shape:
-    """Return which commands a rule gave, without names from the cluster."""
+    """Return which commands a check gave, without names from the cluster."""
     steps = [each for found in outcome.findings for remedy in found.remedies for each in remedy.commands]
     words = ((type(each).__name__, *getattr(each, "arguments", getattr(each, "words", ()))[:2]) for each in steps)
     return outcome.check.code, frozenset(tuple(word for word in each if isinstance(word, str)) for each in words)

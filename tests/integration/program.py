@@ -70,11 +70,11 @@ class Done:
         return {finding["code"] for finding in self.report["findings"]}
 
     def findings(self, code: str) -> list[dict[str, Any]]:
-        """The findings of one rule."""
+        """The findings of one check."""
         return [finding for finding in self.report["findings"] if finding["code"] == code]
 
     def check(self, code: str) -> dict[str, Any]:
-        """What became of one rule."""
+        """What became of one check."""
         found: dict[str, Any] = next(each for each in self.report["checks"] if each["code"] == code)
         return found
 

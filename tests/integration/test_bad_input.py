@@ -203,8 +203,8 @@ def test_no_directory_where_one_is_expected(case: str, name: str, tree: Path) ->
     done = diagnose(tree)
     undecided = {check["code"]: check["reason"] for check in done.report["checks"] if check["status"] == "skipped"}
     failed = {check["code"] for check in done.report["checks"] if check["status"] == "failed"}
-    rule = "AC001" if name == "accounts" else "JS002"
-    assert rule in failed or str(path) in undecided[rule]
+    code = "AC001" if name == "accounts" else "JS002"
+    assert code in failed or str(path) in undecided[code]
 
 
 def test_names_that_are_no_text(tree: Path) -> None:

@@ -128,26 +128,26 @@ def test_status_3_evidence_missing() -> None:
     assert "127.0.0.1:1 refuses connections" in " ".join(done.out.split())
 
 
-def test_status_4_a_rule_crashes(broken: Path, tmp_path: Path) -> None:
-    """A rule of --checks-dir that crashes is reported as crashed; the others run, and 4 wins over 1."""
-    rules = tmp_path / "rules"
-    rules.mkdir()
-    (rules / "mine.py").write_text(CRASHING)
-    done = offline(broken, "--checks-dir", rules, "--format", "json")
+def test_status_4_a_check_crashes(broken: Path, tmp_path: Path) -> None:
+    """A check of --checks-dir that crashes is reported as crashed; the others run, and 4 wins over 1."""
+    checks_dir = tmp_path / "rules"
+    checks_dir.mkdir()
+    (checks_dir / "mine.py").write_text(CRASHING)
+    done = offline(broken, "--checks-dir", checks_dir, "--format", "json")
     assert done.status == 4
     assert done.check("XY001")["status"] == "crashed"
     assert "RuntimeError: on purpose" in done.check("XY001")["reason"]
     assert "CF008" in done.codes
-    shown = offline(broken, "--checks-dir", rules)
+    shown = offline(broken, "--checks-dir", checks_dir)
     assert shown.status == 4
     assert "XY001" in shown.out
 
 
-def test_status_4_rules_that_cannot_be_loaded(origin: Path, tmp_path: Path) -> None:
-    rules = tmp_path / "rules"
-    rules.mkdir()
-    (rules / "mine.py").write_text("import no_such_module\n")
-    done = offline(origin, "--checks-dir", rules)
+def test_status_4_checks_that_cannot_be_loaded(origin: Path, tmp_path: Path) -> None:
+    checks_dir = tmp_path / "rules"
+    checks_dir.mkdir()
+    (checks_dir / "mine.py").write_text("import no_such_module\n")
+    done = offline(origin, "--checks-dir", checks_dir)
     assert done.status == 4
     assert "no_such_module" in done.out
 
@@ -306,7 +306,7 @@ def test_quiet_is_one_line(broken: Path, origin: Path) -> None:
         assert offline(root, "-q").out.count("\n") == 1
 
 
-def test_verbose_lists_every_rule(origin: Path) -> None:
+def test_verbose_lists_every_check(origin: Path) -> None:
     quiet, verbose = offline(origin), offline(origin, "-v")
     assert "route-missing" not in quiet.out
     assert re.search(r"RT002\s+route-missing\s+passed", verbose.out)
@@ -379,7 +379,7 @@ def test_version_help_and_unknown_command() -> None:
 
 
 def test_checks_list_and_explain() -> None:
-    """`checks list` has every rule; `checks explain` tells one, by code or by name, and knows no other."""
+    """`checks list` has every check; `checks explain` tells one, by code or by name, and knows no other."""
     listed = doctor("checks", "list")
     assert listed.status == 0
     assert re.search(r"RT002\s+route-missing\s+warning", listed.out)

@@ -1,4 +1,4 @@
-"""Shells complete commands, options, codes of rules and names of faults and of nodes."""
+"""Shells complete commands, options, codes of checks and names of faults and of nodes."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ AT_RISK = {"DL001", "DL002", "DL003", "DL004", "DL005", "DL006", "JS013"}
 
 
 def finding(report: Report, code: str) -> dict[str, Any]:
-    """Return the one finding of a rule, which stands above all that is not about data."""
+    """Return the one finding of a check, which stands above all that is not about data."""
     found = [each for each in report["findings"] if each["code"] == code]
     assert len(found) == 1, [each["title"] for each in report["findings"]]
     codes = [each["code"] in AT_RISK for each in report["findings"] if each["cause"] is None]

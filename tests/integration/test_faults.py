@@ -158,6 +158,6 @@ def test_fault(fault: str, start_broken: Callable[..., tuple[Lab, MadeFault]], t
             ids = {finding["id"] for finding in report["findings"]}
             assert all(finding["cause"] in ids for finding in report["findings"] if finding["cause"])
         else:
-            # the evidence is not to be had this way: what is said must be true, and the rule is not passed
+            # the evidence is not to be had this way: what is said must be true, and the check is not passed
             status_of = {check["code"]: check["status"] for check in report["checks"]}
             assert status_of[expected.code] == "skipped", f"{mode}: {expected.code} {status_of[expected.code]}"

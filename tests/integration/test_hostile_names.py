@@ -1,6 +1,6 @@
 """No name from a cluster runs anything where commands are pasted, and each one arrives as it is.
 
-Each rule gets the broken clusters of its own tests, with a hostile text put into whatever its commands are made of.
+Each check gets the broken clusters of its own tests, with a hostile text put into whatever its commands are made of.
 The commands run in real shells, in which every program is a stub that notes its arguments.
 """
 
@@ -134,19 +134,19 @@ def words_of(remedies: Iterable[Remedy]) -> Iterator[tuple[str, str]]:
 
 
 class Way(Struct, frozen=True):
-    """A text in the evidence of a rule that comes into its commands."""
+    """A text in the evidence of a check that comes into its commands."""
 
     code: str
     texts: Texts
     text: str
 
     def remedies(self, change: Callable[[str], str]) -> list[Remedy]:
-        """Return the remedies of the rule where that text is another one."""
+        """Return the remedies of the check where that text is another one."""
         return remedies_of(self.code, self.texts.changed(self.text, change))
 
 
 def ways_of(broken: Broken) -> list[Way]:
-    """Find by which texts names come into commands: one for each place in each command of each rule."""
+    """Find by which texts names come into commands: one for each place in each command of each check."""
     found: dict[tuple[str, str], Way] = {}
     read: dict[int, Texts] = {}
     for (code, _), cluster in broken.items():
@@ -216,7 +216,7 @@ def is_option(run: list[str], at: int) -> bool:
 
 def test_no_name_runs_anything_and_each_arrives_whole(tmp_path: Path, tmp_path_factory) -> None:
     broken = broken_clusters(tmp_path_factory)
-    assert {code for code, _ in broken} == {check.code for check in installed_checks()}, "a rule without any command"
+    assert {code for code, _ in broken} == {check.code for check in installed_checks()}, "a check without any command"
     shell, ways = Shell(tmp_path), ways_of(broken)
     usual = (remedy for (code, _), cluster in broken.items() for remedy in remedies_of(code, cluster))
     plain = [line for remedy in usual for line in remedy.lines]

@@ -139,12 +139,12 @@ def test_while_watching(origin: Path) -> None:
         interrupt(shown)
 
 
-def test_while_a_rule_is_busy(origin: Path, tmp_path: Path) -> None:
-    """asyncio alone would lose the interrupt: nothing waits while rules look at the cluster."""
+def test_while_a_check_is_busy(origin: Path, tmp_path: Path) -> None:
+    """asyncio alone would lose the interrupt: nothing waits while checks look at the cluster."""
     mark = tmp_path / "reached"
-    rules = tmp_path / "rules"
-    rules.mkdir()
-    (rules / "slow.py").write_text(
+    checks_dir = tmp_path / "rules"
+    checks_dir.mkdir()
+    (checks_dir / "slow.py").write_text(
         "import pathlib, time\n"
         "from symphony_doctor.api import Severity, check\n"
         '@check("ZZ001", name="slow-rule", severity=Severity.INFO, needs=())\n'
@@ -155,7 +155,7 @@ def test_while_a_rule_is_busy(origin: Path, tmp_path: Path) -> None:
         "    yield from ()\n"
     )
     nodes = [argument for name in ("node1", "node2", "node3") for argument in ("--node", str(origin / name))]
-    with terminal("run", "--offline", *nodes, "--checks-dir", rules) as shown:
+    with terminal("run", "--offline", *nodes, "--checks-dir", checks_dir) as shown:
         shown.wait(mark.exists, PATIENCE)
         interrupt(shown)
 

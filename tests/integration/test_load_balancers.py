@@ -77,7 +77,7 @@ def without(text: str, line: str) -> str:
 
 
 def diagnose(lab: Lab, tmp_path: Path, text: str, mode: str = "files") -> tuple[int, dict[str, Any], dict[str, str]]:
-    """Return the exit status, the one finding above info (empty without) and the outcome of each LB rule."""
+    """Return the exit status, the one finding above info (empty without) and the outcome of each LB check."""
     path = tmp_path / "proxy.conf"
     path.write_text(text)
     status, report = Doctor(lab).run(mode, "--load-balancer", str(path))
@@ -175,7 +175,7 @@ def test_a_file_that_does_not_exist_is_a_wrong_command_line(lab: Lab, tmp_path: 
     assert done.stdout == ""
 
 
-def test_without_a_load_balancer_its_rules_are_skipped(lab: Lab) -> None:
+def test_without_a_load_balancer_its_checks_are_skipped(lab: Lab) -> None:
     status, report = Doctor(lab).run("files", "--select", "LB")
     assert status == 3  # nothing was checked
     assert {each["reason"] for each in report["checks"]} == {"no load balancer configuration (--load-balancer)"}

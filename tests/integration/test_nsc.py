@@ -27,7 +27,7 @@ pytestmark = [
 ]
 NODES = ("node1", "node2", "node3")
 WITHOUT_UI = "UI"
-"""No Symphony runs here: the rules on its user interface are left out."""
+"""No Symphony runs here: the checks on its user interface are left out."""
 
 
 @dataclass
@@ -79,7 +79,7 @@ class NscCluster:
                 return found
 
     def wait_for(self, code: str) -> dict[str, Any]:
-        """Return the finding of a rule as soon as there is one."""
+        """Return the finding of a check as soon as there is one."""
         end = time.monotonic() + 60
         while time.monotonic() < end:
             if found := [each for each in self.findings() if each["code"] == code]:

@@ -81,7 +81,7 @@ def test_the_style_and_the_script_are_let_in_by_the_policy(tmp_path: Path) -> No
     assert said == {"filters": 1, "copies": 4, "border": "4px"}
 
 
-def test_findings_are_filtered_by_severity_node_and_rule(tmp_path: Path) -> None:
+def test_findings_are_filtered_by_severity_node_and_check(tmp_path: Path) -> None:
     findings = (*builder.wizard(), builder.account_missing(), *scenes.one_replica("a", "b", "c"), scenes.note())
     said = steps(tmp_path, builder.report(*findings), """
         const form = page.getElementById("filters");

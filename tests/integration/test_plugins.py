@@ -1,4 +1,4 @@
-"""Rules of others, on a real cluster, by the installed program: they work, and where broken they harm nothing."""
+"""Checks of others, on a real cluster, by the installed program: they work, and where broken they harm nothing."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def outcomes(report: dict[str, Any]) -> dict[str, tuple[str, str]]:
 
 
 class Run:
-    """A diagnosis of one cluster, with and without rules of others."""
+    """A diagnosis of one cluster, with and without checks of others."""
 
     def __init__(self, *arguments: str | Path) -> None:
         self.arguments = ("run", *arguments, "--format", "json")
@@ -56,7 +56,7 @@ class Run:
         return done.returncode, report
 
     def unharmed(self, report: dict[str, Any]) -> bool:
-        """Tell whether every built-in rule came out as it does alone, with the same findings."""
+        """Tell whether every built-in check came out as it does alone, with the same findings."""
         alone = outcomes(self.plain)
         others = set(outcomes(report)) - set(alone)
         findings = [each for each in report["findings"] if each["code"] not in others]
@@ -154,7 +154,7 @@ HEAD = """\
 from symphony_doctor.api import Finding, Gap, Kind, Severity, Subject, check
 
 """
-RULE = """\
+CHECK_SOURCE = """\
 @check("XY001", name="of-others", severity=Severity.ERROR, needs=(Kind.RUNNING,))
 def of_others(cluster):
     '''A rule of others.'''
@@ -164,10 +164,13 @@ UNLOADED = {
     "import error": ("import no_such_module_at_all", "No module named 'no_such_module_at_all'"),
     "syntax error": ("def def", "SyntaxError"),
     "exit at import": ("raise SystemExit(0)", "SystemExit"),
-    "bad metadata": (RULE.replace("(Kind.RUNNING,)", "'running'"), "expected a Kind"),
-    "no number": (RULE.replace("cluster", "cluster, *, most"), "threshold most needs a number"),
-    "code taken": (RULE.replace("XY001", "CF008"), "code CF008 already belongs to a check of symphony-doctor"),
-    "name taken": (RULE.replace("of-others", "config-drift"), "name config-drift of XY001 already belongs to CF008"),
+    "bad metadata": (CHECK_SOURCE.replace("(Kind.RUNNING,)", "'running'"), "expected a Kind"),
+    "no number": (CHECK_SOURCE.replace("cluster", "cluster, *, most"), "threshold most needs a number"),
+    "code taken": (CHECK_SOURCE.replace("XY001", "CF008"), "code CF008 already belongs to a check of symphony-doctor"),
+    "name taken": (
+        CHECK_SOURCE.replace("of-others", "config-drift"),
+        "name config-drift of XY001 already belongs to CF008",
+    ),
     "newer api": ("API_VERSION = 1000", "needs version 1000 of the check API"),
     "nothing": ("", "it contains no checks"),
 }
@@ -209,10 +212,10 @@ def test_a_plugin_that_cannot_be_loaded_is_reported_and_harms_nothing(offline: R
 
 
 @pytest.mark.parametrize("what", CRASHED)
-def test_a_rule_that_crashes_is_reported_and_harms_nothing(offline: Run, tmp_path: Path, what: str) -> None:
+def test_a_check_that_crashes_is_reported_and_harms_nothing(offline: Run, tmp_path: Path, what: str) -> None:
     body, reason = CRASHED[what]
 
-    status, report = offline("--checks-dir", module(f"{RULE}    {body}\n", tmp_path))
+    status, report = offline("--checks-dir", module(f"{CHECK_SOURCE}    {body}\n", tmp_path))
 
     assert status == 4
     assert outcomes(report)["XY001"][0] == "crashed"
@@ -221,10 +224,10 @@ def test_a_rule_that_crashes_is_reported_and_harms_nothing(offline: Run, tmp_pat
     assert offline.unharmed(report)
 
 
-def test_a_crashed_rule_keeps_what_it_had_found(offline: Run, tmp_path: Path) -> None:
+def test_a_crashed_check_keeps_what_it_had_found(offline: Run, tmp_path: Path) -> None:
     body = "yield Finding('t', 'd', Subject('node', 'n'), (), (), ()); raise ValueError('boom')"
 
-    status, report = offline("--checks-dir", module(f"{RULE}    {body}\n", tmp_path))
+    status, report = offline("--checks-dir", module(f"{CHECK_SOURCE}    {body}\n", tmp_path))
 
     assert [each["code"] for each in report["findings"] if each["code"] == "XY001"] == ["XY001"]
     assert (status, outcomes(report)["XY001"][0]) == (4, "crashed")
@@ -241,8 +244,8 @@ def test_a_broken_plugin_is_on_the_screen_too(lab: Lab, tmp_path: Path) -> None:
     assert "Traceback" not in done.stdout + done.stderr
 
 
-def test_rules_that_print_do_not_spoil_the_document(offline: Run, tmp_path: Path) -> None:
-    text = f"print('at import')\n{RULE}    print('in a rule')\n    yield from ()\n"
+def test_checks_that_print_do_not_spoil_the_document(offline: Run, tmp_path: Path) -> None:
+    text = f"print('at import')\n{CHECK_SOURCE}    print('in a rule')\n    yield from ()\n"
 
     status, report = offline("--checks-dir", module(text, tmp_path))
 
@@ -278,7 +281,7 @@ def test_a_module_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Pa
 
 
 @pytest.mark.thorough  # it takes 20 s of CPU time, and tests/unit/engine/test_run.py has a shorter limit
-def test_a_rule_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Path) -> None:
+def test_a_check_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Path) -> None:
     text = textwrap.dedent("""
         @check("XY001", name="works-for-ever", severity=Severity.ERROR, needs=())
         def works_for_ever(cluster):

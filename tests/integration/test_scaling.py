@@ -301,7 +301,7 @@ def test_a_scaling_that_fills_the_account_is_rolled_back(
     )
     options = RepairOptions(yes=True, journal=doctor.journal, credentials=(creds_file(lab.credentials_of("alice")),))
     setting, said = RepairSetting(request, installed_checks(), new_secrets()), list[str]()
-    report, has_failed = asyncio.run(diagnose_and_repair(setting, options, setting.rules, (), 0.0, said.append))
+    report, has_failed = asyncio.run(diagnose_and_repair(setting, options, setting.checks, (), 0.0, said.append))
     assert "rolled back: Scale stream DATA" in "".join(said)
     assert "the storage limit of the account is reached" in "".join(said)
     assert (has_failed, report.is_healthy, doctor.phases()[-1]) == (True, False, "undone")

@@ -63,7 +63,7 @@ def behind(remote: Host, root: Path, *names: str) -> list[str]:
 
 
 def reason(done: Done, node: str) -> str:
-    """Why a rule about files could not decide on a node."""
+    """Why a check about files could not decide on a node."""
     said = str(done.check("CF001")["reason"])
     assert f"{node}: " in said, said
     return said

@@ -1,1 +1,1 @@
-"""How much of the rules and the redaction the unit tests hold: each small change of the code must fail a test."""
+"""How much of the checks and the redaction the unit tests hold: each small change of the code must fail a test."""

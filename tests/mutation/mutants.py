@@ -16,7 +16,7 @@ _COUNTED: Final[dict[type[ast.operator], type[ast.operator]]] = {
     ast.Mod: ast.Mult, ast.BitAnd: ast.BitOr, ast.BitOr: ast.BitAnd,
 }  # fmt: skip
 _NAMES: Final = {"any": "all", "all": "any", "min": "max", "max": "min"}
-# What these are given is worded for the reader, or names the rule itself.
+# What these are given is worded for the reader, or names the check itself.
 _WORDING: Final = frozenset(
     {"TypeVar", "Remedy", "check", "Gap", "EvidenceEntry", "ValueError", "TypeError", "listing", "verb"}
 )
@@ -67,7 +67,7 @@ def _text(node: ast.AST) -> str:
 
 
 def _places(node: ast.AST) -> Iterator[_Place]:
-    """Every place of a tree that a test could notice: not annotations, docstrings, names of rules and wording."""
+    """Every place of a tree that a test could notice: not annotations, docstrings, names of checks and wording."""
     for field, value in ast.iter_fields(node):
         if field in _OUTSIDE or isinstance(node, ast.Import | ast.ImportFrom | ast.JoinedStr | ast.Raise):
             continue

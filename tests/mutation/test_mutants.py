@@ -31,7 +31,7 @@ def test_every_mutant_is_one_change_and_leaves_the_tree_as_it_was() -> None:
     ]
 
 
-def test_rules_are_imported_as_part_of_the_package_and_tried_by_the_tests_that_name_their_codes() -> None:
+def test_checks_are_imported_as_part_of_the_package_and_tried_by_the_tests_that_name_their_codes() -> None:
     quorum = ROOT / "checks" / "nodes" / "quorum.py"
     assert name_of(quorum) == "symphony_doctor.checks.nodes.quorum"
     assert name_of(ROOT / "symphony_doctor" / "secrets" / "leaks.py") == "symphony_doctor.secrets.leaks"
@@ -39,7 +39,7 @@ def test_rules_are_imported_as_part_of_the_package_and_tried_by_the_tests_that_n
     assert ROOT / "tests" / "unit" / "checks" / "test_logs.py" not in unit_tests_of(quorum)
 
 
-def test_what_rules_share_is_tried_by_the_tests_of_these_rules() -> None:
+def test_what_checks_share_is_tried_by_the_tests_of_these_checks() -> None:
     tests = [path.stem for path in unit_tests_of(ROOT / "checks" / "common" / "ongoing_complaints.py")]
     assert "test_logs" in tests
     assert "test_quorum" not in tests

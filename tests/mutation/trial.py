@@ -59,7 +59,7 @@ def modules_in(paths: Sequence[Path]) -> list[Path]:
 
 
 def unit_tests_of(path: Path) -> tuple[Path, ...]:
-    """Return the unit tests of a module: of rules, those that name a code of it, its namesake first."""
+    """Return the unit tests of a module: of checks, those that name a code of it, its namesake first."""
     if path.parent.name == "secrets":
         return tuple(_UNIT / name for name in _OWN.get(path.stem, _OF_SECRETS))
     if path.parent.name == "bundles":
@@ -69,12 +69,12 @@ def unit_tests_of(path: Path) -> tuple[Path, ...]:
         return (*tests, _UNIT / "assemble" / "test_several_bundles.py")
     codes = _codes(path)
     namesake = f"test_{path.stem}"
-    all_of_rules = sorted((_UNIT / "checks").glob("test_*.py"), key=lambda test: (test.stem != namesake, test))
-    return tuple(test for test in all_of_rules if not codes or any(code in test.read_text() for code in codes))
+    check_tests = sorted((_UNIT / "checks").glob("test_*.py"), key=lambda test: (test.stem != namesake, test))
+    return tuple(test for test in check_tests if not codes or any(code in test.read_text() for code in codes))
 
 
 def _codes(path: Path) -> set[str]:
-    """Return the codes of a module's rules; of one that rules share, those of all modules that import it."""
+    """Return the codes of a module's checks; of one that checks share, those of all modules that import it."""
     codes = {first or second for first, second in _CODE.findall(path.read_text())}
     if not codes:
         for other in (ROOT / "checks").rglob("*.py"):
@@ -160,7 +160,7 @@ def start(path: Path, tree: ast.Module, tests: tuple[Path, ...], seconds: int) -
         ]
         status = int(pytest.main([*options, *map(str, tests)]))
         if status == 0 and (codes := _codes(path)):
-            # what holds for every rule is asked last: it is many tests
+            # what holds for every check is asked last: it is many tests
             status = int(pytest.main([*options, "-k", " or ".join(codes), str(_UNIT / "test_all_checks.py")]))
     finally:
         os._exit(status)

@@ -59,8 +59,8 @@ def names(wheel: Path) -> set[str]:
 def in_tree(pattern: str) -> set[str]:
     """Return the files of the tree by the names that the wheel has for them."""
     inside = {str(path.relative_to(TREE)) for path in (TREE / "symphony_doctor").rglob(pattern)}
-    rules = {f"symphony_doctor/{path.relative_to(TREE)}" for path in (TREE / "checks").rglob(pattern)}
-    return inside | rules
+    check_files = {f"symphony_doctor/{path.relative_to(TREE)}" for path in (TREE / "checks").rglob(pattern)}
+    return inside | check_files
 
 
 def test_every_module_of_the_tree_is_in_the_wheel_and_nothing_else(wheel: Path) -> None:
@@ -85,7 +85,7 @@ def test_the_man_pages_go_where_man_looks_for_them(wheel: Path) -> None:
     assert "data/share/man/man1/symphony-doctor-run.1" in found
 
 
-def test_the_rules_are_inside_the_package_and_not_beside_it(wheel: Path) -> None:
+def test_the_checks_are_inside_the_package_and_not_beside_it(wheel: Path) -> None:
     assert {name.partition("/")[0] for name in names(wheel)} == {"symphony_doctor"}
     assert "symphony_doctor/checks/streams/streams.py" in names(wheel)
 
@@ -161,7 +161,7 @@ def test_the_installed_wheel_runs_without_the_source_tree(installed: Path) -> No
     assert run(installed, "symphony-doctor", "--version").startswith(f"symphony-doctor, version {__version__}\ncommit ")
 
 
-def test_the_installed_wheel_has_every_rule(installed: Path) -> None:
+def test_the_installed_wheel_has_every_check(installed: Path) -> None:
     here = subprocess.run(
         [Path(sys.executable).with_name("symphony-doctor"), "checks", "list", "-v"],
         capture_output=True,

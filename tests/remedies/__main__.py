@@ -48,7 +48,7 @@ def main() -> None:
         sys.stdout.write("\n".join(names) + "\n")
         return
     os.nice(10)
-    _print("| fault | rule | remedy | healed | lost |\n|---|---|---|---|---|")
+    _print("| fault | check | remedy | healed | lost |\n|---|---|---|---|---|")
     failed = 0
     for _ in range(asked.rounds):
         for name in names:

@@ -1,4 +1,4 @@
-"""Every remedy that a rule can recommend and that changes something, read from the source of the rules.
+"""Every remedy that a check can recommend and that changes something, read from the source of the checks.
 
 No server and no faulty cluster is needed for it: a remedy that nobody ever saw printed is in it, too.
 """
@@ -18,19 +18,19 @@ _CHANGING = {"Stop", "Start", "Restart", "Move", "MoveAside", "CopyFiles", "Copy
 
 @dataclass(frozen=True)
 class Recommended:
-    """A remedy by the rule and the function that builds it; ``title`` is a pattern for all forms of its title."""
+    """A remedy by the check and the function that builds it; ``title`` is a pattern for all forms of its title."""
 
-    rule: str
+    code: str
     name: str
     title: str
 
     def __str__(self) -> str:
-        return f"{self.rule} {self.name}"
+        return f"{self.code} {self.name}"
 
 
 @cache
 def changing_remedies() -> tuple[Recommended, ...]:
-    """Return all of them, by rule."""
+    """Return all of them, by check."""
     source = _Source()
     found = {
         Recommended(code, name, title)
@@ -43,7 +43,7 @@ def changing_remedies() -> tuple[Recommended, ...]:
 
 
 def _code(definition: ast.AST) -> str | None:
-    """Return the code of a rule, which its decorator has."""
+    """Return the code of a check, which its decorator has."""
     for each in definition.decorator_list if isinstance(definition, ast.FunctionDef) else ():
         if isinstance(each, ast.Call) and isinstance(each.func, ast.Name) and each.func.id == "check":
             return str(ast.literal_eval(each.args[0]))
@@ -51,7 +51,7 @@ def _code(definition: ast.AST) -> str | None:
 
 
 class _Source:
-    """The definitions of the rules' modules, and what they refer to."""
+    """The definitions of the checks' modules, and what they refer to."""
 
     def __init__(self) -> None:
         self._references: dict[ast.AST, list[tuple[str, str, ast.AST]]] = {}
@@ -152,10 +152,10 @@ def _pattern(title: ast.AST) -> str:
     return ".*"
 
 
-def names_of(rule: str, title: str) -> frozenset[str]:
+def names_of(code: str, title: str) -> frozenset[str]:
     """Return the remedies of the catalogue that a title in a report can be of; other sentences can stand around it."""
     return frozenset(
         str(each)
         for each in changing_remedies()
-        if each.rule == rule and re.search(f"(?:^|[.:] ){each.title}(?:$|\\. [A-Z])", title)
+        if each.code == code and re.search(f"(?:^|[.:] ){each.title}(?:$|\\. [A-Z])", title)
     )

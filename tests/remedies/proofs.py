@@ -91,7 +91,7 @@ PROOFS: Mapping[str, str] = {
     "SV003 renew": "certificate-expired",
     "UI001 restart": "ui-degraded",
 }
-"""The remedy, by its rule and the function that builds it, and the scenario in which it is followed."""
+"""The remedy, by its check and the function that builds it, and the scenario in which it is followed."""
 
 SAME: Mapping[str, str] = {
     "AC008 _purge": "AC005 _purge",
@@ -130,7 +130,7 @@ SAME: Mapping[str, str] = {
     "UI001 start": "QU002 start",
     "UI002 edit": "CF010 edit",
 }
-"""Remedies with the very commands of another rule's, by the same function and for the same fault."""
+"""Remedies with the very commands of another check's, by the same function and for the same fault."""
 
 ELSEWHERE: Mapping[str, str] = {
     "K8001 pod_restarting": "tests/integration/test_kubernetes.py",

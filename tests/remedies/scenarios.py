@@ -19,8 +19,8 @@ Step = Callable[[Lab], Awaitable[object]]
 class Scenario:
     """Faults that are made one after the other in a cluster with data.
 
-    ``remedies`` names, by rule and beginning of the title, the remedy to follow where it is not the first. ``gone``
-    are streams that the fault itself deletes, ``keeps`` rules whose findings nobody needs to repair here. Without
+    ``remedies`` names, by check and beginning of the title, the remedy to follow where it is not the first. ``gone``
+    are streams that the fault itself deletes, ``keeps`` checks whose findings nobody needs to repair here. Without
     ``single_copies`` no stream has one replica: the report is about the fault alone. ``apart`` are nodes that run
     alone before the fault, with streams of their own. ``same`` are streams that the fault makes, as copies of others.
     """

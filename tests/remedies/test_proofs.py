@@ -27,7 +27,7 @@ def test_every_proof_is_of_a_remedy_and_has_its_scenario() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rule", "title", "name"),
+    ("code", "title", "name"),
     [
         ("QU002", "Start Symphony on node2 and check its log", "QU002 start"),
         ("JS001", "Once node2 is up: Scale to 3 replicas, with credentials of account bob (A…B)", "JS001 set_replicas"),
@@ -38,8 +38,8 @@ def test_every_proof_is_of_a_remedy_and_has_its_scenario() -> None:
         ),
     ],
 )
-def test_a_title_of_a_report_is_found_in_the_catalogue(rule: str, title: str, name: str) -> None:
-    assert names_of(rule, title) == {name}
+def test_a_title_of_a_report_is_found_in_the_catalogue(code: str, title: str, name: str) -> None:
+    assert names_of(code, title) == {name}
 
 
 @pytest.mark.parametrize(

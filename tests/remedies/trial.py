@@ -66,7 +66,7 @@ class Outcome:
 
     @property
     def failures(self) -> list[str]:
-        """Say what is wrong, with the remedy, the rule and the stream."""
+        """Say what is wrong, with the remedy, the check and the stream."""
         blamed = "; ".join(f"{each.code} {each.remedy!r}" for each in self.followed if each.changes)
         return [
             *(f"lost after {blamed or 'no remedy'}: {each}" for each in self.lost),

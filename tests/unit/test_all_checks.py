@@ -1,4 +1,4 @@
-"""What holds for every rule, whoever wrote it."""
+"""What holds for every check, whoever wrote it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def cluster() -> Cluster:
     return healthy(3)
 
 
-def rule(code: str) -> Check:
+def installed_check(code: str) -> Check:
     return next(check for check in installed_checks() if check.code == code)
 
 
@@ -60,19 +60,19 @@ def test_other_sizes_pass(code: str, nodes: int) -> None:
 
 @pytest.mark.parametrize("code", CODES)
 def test_explanation_has_every_section(code: str) -> None:
-    explanation = rule(code).explanation
+    explanation = installed_check(code).explanation
     assert [section for section in SECTIONS if section not in explanation] == []
-    assert len(rule(code).title) < 110
+    assert len(installed_check(code).title) < 110
 
 
 @pytest.mark.parametrize("code", CODES)
 def test_what_may_pass_by_itself_is_waited_for(code: str) -> None:
-    assert rule(code).transient is (code in TRANSIENT)
+    assert installed_check(code).transient is (code in TRANSIENT)
 
 
 @pytest.mark.parametrize("code", CODES)
-def test_what_explains_a_rule_is_a_rule(code: str) -> None:
-    assert {because.code for because in rule(code).explained_by} <= set(CODES)
+def test_what_explains_a_check_is_a_check(code: str) -> None:
+    assert {because.code for because in installed_check(code).explained_by} <= set(CODES)
 
 
 @pytest.mark.parametrize("nodes", [["node2"], None], ids=["one node", "all nodes"])

@@ -1,4 +1,4 @@
-"""Rules import the api and nothing else: no input or output, no clock, no chance."""
+"""Checks import the api and nothing else: no input or output, no clock, no chance."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-RULES = sorted((Path(__file__).parents[2] / "checks").rglob("*.py"))
+CHECK_FILES = sorted((Path(__file__).parents[2] / "checks").rglob("*.py"))
 PURE = {
     "__future__", "collections", "collections.abc", "datetime", "functools", "itertools", "math", "msgspec",
     "msgspec.structs", "re", "shlex", "typing",
@@ -19,7 +19,7 @@ IMPURE_CALLS = {"open", "print", "input", "exec", "eval", "__import__"}
 
 @cache
 def parts(path: Path) -> tuple[ast.AST, ...]:
-    """Return everything in the source of a rule."""
+    """Return everything in the source of a check."""
     return tuple(ast.walk(ast.parse(path.read_text("utf-8"))))
 
 
@@ -33,22 +33,22 @@ def imported(parts: Iterable[ast.AST]) -> set[str]:
     return names
 
 
-def test_there_are_rules() -> None:
-    assert len(RULES) > 60
+def test_there_are_checks() -> None:
+    assert len(CHECK_FILES) > 60
 
 
-@pytest.mark.parametrize("path", RULES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", CHECK_FILES, ids=lambda path: path.stem)
 def test_imports(path: Path) -> None:
     assert imported(parts(path)) <= PURE | {"symphony_doctor.api"}
 
 
-@pytest.mark.parametrize("path", RULES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", CHECK_FILES, ids=lambda path: path.stem)
 def test_calls(path: Path) -> None:
     calls = {node.func.id for node in parts(path) if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)}
     assert not calls & IMPURE_CALLS
 
 
-@pytest.mark.parametrize("path", RULES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", CHECK_FILES, ids=lambda path: path.stem)
 def test_no_clock(path: Path) -> None:
     """A time is written as a date; the present one is ``Cluster.observed_at``."""
     called = {node.attr for node in parts(path) if isinstance(node, ast.Attribute)}

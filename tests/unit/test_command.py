@@ -1,4 +1,4 @@
-"""Commands as lines to paste: what is quoted, what is explained, and what older rules give."""
+"""Commands as lines to paste: what is quoted, what is explained, and what older checks give."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_what_a_person_must_read_is_not_cut_off() -> None:
         ("a\nb", r"# No command for 'a\nb': it contains characters that cannot be pasted safely"),
     ],
 )
-def test_text_of_older_rules(text: str, line: str) -> None:
+def test_text_of_older_checks(text: str, line: str) -> None:
     assert Remedy("Do it", (text,)).lines == (line,)
     assert paste_lines([command_of(text)], in_order=False) == (line,)
 

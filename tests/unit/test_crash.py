@@ -184,18 +184,18 @@ def test_a_log_that_cannot_be_written_is_not_named(
 def test_debug_shows_the_traceback_of_a_check_that_crashes(
     home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from ()
         parse(b"a: 1", "x", read_include=None, environment=None)  # type: ignore[arg-type]
         raise ValueError(LONG)
 
     def work() -> None:
         new_secrets().fingerprint(LONG)
-        run_checks([check("XY001", rule)], CLUSTER)
+        run_checks([check("XY001", function)], CLUSTER)
 
     assert crash(monkeypatch, work) == 0
     assert "Traceback" not in capsys.readouterr().err
     assert crash(monkeypatch, work, "--debug") == 0
     err = capsys.readouterr().err
-    assert "in rule\n" in err
+    assert "in function\n" in err
     assert LONG not in err

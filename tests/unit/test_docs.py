@@ -1,4 +1,4 @@
-"""The documentation is that of these rules and tests, and every rule is proven in three ways."""
+"""The documentation is that of these checks and tests, and every check is proven in three ways."""
 
 from __future__ import annotations
 
@@ -45,21 +45,21 @@ def test_the_documents_are_up_to_date(name: str) -> None:
 
 @pytest.mark.parametrize("kind", ["fault", "absent", "near_miss"])
 @pytest.mark.parametrize("code", CODES)
-def test_every_rule_is_proven(code: str, kind: str) -> None:
+def test_every_check_is_proven(code: str, kind: str) -> None:
     found = [proof for proof in proofs().get(code, ()) if getattr(proof, "kind", None) == kind]
     if kind == "fault":
         found = [proof for proof in found if getattr(proof, "real", False)]
     assert found, f"{code} has no {kind} test: a function test_{code.lower()}_{kind}_..., a fault in tests/integration"
 
 
-def test_every_proof_says_what_it_shows_and_is_of_a_rule() -> None:
-    every = [proof for of_rule in proofs().values() for proof in of_rule]
+def test_every_proof_says_what_it_shows_and_is_of_a_check() -> None:
+    every = [proof for of_check in proofs().values() for proof in of_check]
     assert [proof for proof in every if not getattr(proof, "shows", "")] == []
     assert set(proofs()) <= set(checks())
 
 
 @pytest.mark.parametrize("code", CODES)
-def test_the_page_of_a_rule_has_the_words_of_checks_explain(code: str) -> None:
+def test_the_page_of_a_check_has_the_words_of_checks_explain(code: str) -> None:
     page = (ROOT / "docs" / "rules.md").read_text(encoding="utf-8")
     section = page.partition(f"\n## {code}\n")[2].partition("\n## ")[0]
     plain = re.sub(r"[\\*`]", "", section)
@@ -81,10 +81,10 @@ def test_the_entries_of_the_specification_are_all_there(part: str, first: str, c
     assert (entries[0]["heading"], len({entry["heading"] for entry in entries})) == (first, count)
 
 
-def test_every_entry_of_the_specification_is_seen_by_a_rule() -> None:
+def test_every_entry_of_the_specification_is_seen_by_a_check() -> None:
     for entries in tool("make_docs").specification_entries().values():
         for entry in entries:
-            assert set(entry["rules"]) & set(checks()), f"no rule sees {entry['heading']!r}"
+            assert set(entry["checks"]) & set(checks()), f"no check sees {entry['heading']!r}"
 
 
 def test_the_links_of_the_documents_lead_somewhere() -> None:

@@ -39,12 +39,12 @@ def follow(proofs: Path, empty: Path) -> list[str]:
 
 @pytest.mark.parametrize("name", [None, "old-server", "3-nodes", "class", "check", "known"])
 def test_the_three_proofs_of_a_new_check_pass(name: str | None, tmp_path: Path) -> None:
-    rules = tmp_path / "rules"
-    done = new("ACME001", "--checks-dir", rules, *(["--name", name] if name else []))
+    checks_dir = tmp_path / "rules"
+    done = new("ACME001", "--checks-dir", checks_dir, *(["--name", name] if name else []))
     assert done.exit_code == 0, done.output
-    (check,) = checks_in(rules)
+    (check,) = checks_in(checks_dir)
     assert (check.code, check.name) == ("ACME001", name or "acme001")
-    (proofs,) = (rules / "tests").iterdir()
+    (proofs,) = (checks_dir / "tests").iterdir()
     assert [
         each.startswith(f"test_acme001_{kind}") for each, kind in zip(follow(proofs, tmp_path), PROOFS, strict=True)
     ]

@@ -107,7 +107,7 @@ def observations(draw: st.DrawFn, changes: tuple[Callable[[Node], Node], ...] = 
 
 
 def diagnosed(cluster: Cluster) -> Report:
-    """Return the report, in which no rule crashed and every cause is there."""
+    """Return the report, in which no check crashed and every cause is there."""
     report = diagnose(installed_checks(), cluster)
 
     assert [result.reason for result in report.results if result.status == "crashed"] == []

@@ -1,4 +1,4 @@
-"""The documentation site has a page for each rule, with the words of the rule; mkdocs itself builds it in CI."""
+"""The documentation site has a page for each check, with the words of the check; mkdocs itself builds it in CI."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ def checks() -> tuple[Check, ...]:
 
 @cache
 def pages() -> dict[str, str]:
-    tool("make_docs")  # it puts the tree on the path, which rule_pages needs
-    found: dict[str, str] = tool("rule_pages").rule_pages(checks())
+    tool("make_docs")  # it puts the tree on the path, which check_pages needs
+    found: dict[str, str] = tool("check_pages").check_pages(checks())
     return found
 
 
-def test_every_rule_has_a_page_and_the_index_leads_to_each() -> None:
+def test_every_check_has_a_page_and_the_index_leads_to_each() -> None:
     assert set(pages()) == {
         "index.md",
         "proofs.md",
@@ -37,7 +37,7 @@ def test_every_rule_has_a_page_and_the_index_leads_to_each() -> None:
         )
 
 
-def test_a_page_has_what_the_page_of_all_rules_has() -> None:
+def test_a_page_has_what_the_page_of_all_checks_has() -> None:
     every = (ROOT / "docs" / "rules.md").read_text(encoding="utf-8")
     for check in checks():
         page = pages()[f"rules/{check.code.lower()}.md"]
@@ -47,7 +47,7 @@ def test_a_page_has_what_the_page_of_all_rules_has() -> None:
         assert lines[1:] == [line for line in page.splitlines() if line in lines[1:] and line]
 
 
-def test_the_page_of_a_rule_leads_to_its_three_kinds_of_proofs() -> None:
+def test_the_page_of_a_check_leads_to_its_three_kinds_of_proofs() -> None:
     for check in checks():
         assert f"(../proofs.md#{check.code.lower()})" in pages()[f"rules/{check.code.lower()}.md"]
         section = pages()["proofs.md"].partition(f"\n## {check.code}\n")[2].partition("\n## ")[0]

@@ -21,7 +21,7 @@ _MOST_ROWS: Final = 6
 
 
 _MOST_ITEMS: Final = 5_000
-"""Findings of one rule that a problem lists: a page with a hundred thousand would not open."""
+"""Findings of one check that a problem lists: a page with a hundred thousand would not open."""
 
 
 class Item(Struct, frozen=True):
@@ -38,7 +38,7 @@ class Item(Struct, frozen=True):
 
 
 class Group(Struct, frozen=True):
-    """The ``count`` findings of one rule that a problem explains; very many are not all among the ``items``."""
+    """The ``count`` findings of one check that a problem explains; very many are not all among the ``items``."""
 
     items: tuple[Item, ...]
     count: int
@@ -76,12 +76,12 @@ class Card(Struct, frozen=True):
 
 
 class Findings(Struct, frozen=True):
-    """All cards, and what they can be filtered by: severities, nodes and rules that occur."""
+    """All cards, and what they can be filtered by: severities, nodes and checks that occur."""
 
     cards: tuple[Card, ...]
     severities: tuple[Severity, ...]
     nodes: tuple[tuple[int, str], ...]
-    rules: tuple[tuple[str, str], ...]
+    checks: tuple[tuple[str, str], ...]
     count: int
 
 
@@ -96,7 +96,7 @@ def findings_of(report: Report) -> Findings:
         cards=cards,
         severities=tuple(sorted({found.severity for found in report.findings}, reverse=True)),
         nodes=tuple((at, one_line(name)) for name, at in nodes.places.items() if name in concerned),
-        rules=tuple(sorted({(one_line(found.code), one_line(found.name)) for found in report.findings})),
+        checks=tuple(sorted({(one_line(found.code), one_line(found.name)) for found in report.findings})),
         count=len(report.findings),
     )
 

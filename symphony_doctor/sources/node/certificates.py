@@ -43,7 +43,7 @@ def read_route_trust(
         known, _ = parse_signers(accepted.value, str(authorities))
         return RouteTrust(str(certificate), (*own[:1], *signers), str(authorities), known)
     except FormatError:
-        return None  # another rule reports a certificate that cannot be read
+        return None  # another check reports a certificate that cannot be read
 
 
 def locate_client_tls(named: tuple[CertificateFile, ...], directory: Path, files: FileSystem) -> ClientTls | None:

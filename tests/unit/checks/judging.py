@@ -1,4 +1,4 @@
-"""What the tests of rules ask of a rule: that it is silent, or what it found."""
+"""What the tests of checks ask of a check: that it is silent, or what it found."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from symphony_doctor.testing import NOW, changed, installed_checks, judge, rebui
 
 
 def silent(code: str, cluster: Cluster) -> bool:
-    """Tell whether the rule looked at everything and found nothing; what it said instead is in the failure."""
+    """Tell whether the check looked at everything and found nothing; what it said instead is in the failure."""
     outcome = judge(code, cluster)
     said = [(finding.title, finding.evidence) for finding in outcome.findings]
     assert outcome.result.status is Status.PASSED, (outcome.result.status, outcome.result.reason, said)
@@ -28,20 +28,20 @@ def silent(code: str, cluster: Cluster) -> bool:
 
 
 def found(code: str, cluster: Cluster) -> tuple[Finding, ...]:
-    """Return the rule's findings, of which there must be some."""
+    """Return the check's findings, of which there must be some."""
     outcome = judge(code, cluster)
     assert outcome.result.status is Status.FAILED, (outcome.result.status, outcome.result.reason)
     return outcome.findings
 
 
 def only(code: str, cluster: Cluster) -> Finding:
-    """Return the one finding of the rule."""
+    """Return the one finding of the check."""
     (finding,) = found(code, cluster)
     return finding
 
 
 def skipped(code: str, cluster: Cluster) -> str:
-    """Return the reason for which the rule decided nothing."""
+    """Return the reason for which the check decided nothing."""
     outcome = judge(code, cluster)
     assert outcome.result.status is Status.SKIPPED, (outcome.result.status, outcome.findings)
     return outcome.result.reason
@@ -111,7 +111,7 @@ def from_files(cluster: Cluster) -> Cluster:
 
 
 def causes(cluster: Cluster, code: str, *others: str) -> dict[str, str]:
-    """Return what each finding of a rule is folded under among the others: their codes by subject, '' for none."""
+    """Return what each finding of a check is folded under among the others: their codes by subject, '' for none."""
     report = diagnose([each for each in installed_checks() if each.code in {code, *others}], cluster)
     codes = {each.id: each.code for each in report.findings}
     return {

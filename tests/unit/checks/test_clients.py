@@ -137,7 +137,7 @@ def test_sv011_says_why(words: str, title: str) -> None:
 
 
 def test_sv011_near_miss_a_port_scan() -> None:
-    """Somebody connects and leaves, tries once, or tried an hour ago; a route has rules of its own."""
+    """Somebody connects and leaves, tries once, or tried an hour ago; a route has checks of its own."""
     assert silent("SV011", shaking(*["10.0.0.7:45706 - cid:80 - TLS handshake error: EOF"] * 9))
     assert silent("SV011", shaking(UNTRUSTED))
     assert silent("SV011", shaking(*[UNTRUSTED] * 9, ago=3600))

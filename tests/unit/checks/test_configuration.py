@@ -31,7 +31,7 @@ def test_cf001_near_miss_comments_and_other_layout(tmp_path: Path) -> None:
 
 
 def test_cf001_near_miss_node_known_from_its_server_alone(tmp_path: Path) -> None:
-    """A node whose directory nobody gave has no unreadable file: the rule does not judge it."""
+    """A node whose directory nobody gave has no unreadable file: the check does not judge it."""
     from symphony_doctor.testing import judge
 
     cluster = healthy()

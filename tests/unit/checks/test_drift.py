@@ -124,8 +124,8 @@ leafnodes { host: 10.0.0.2, port: 7422, listen: "10.0.0.2:7422", advertise: "nod
     assert silent("CF009", tree.cluster())
 
 
-def test_cf009_near_miss_what_other_rules_compare(tmp_path: Path) -> None:
-    """Limits, the resolver's interval and identities have rules of their own: one problem is one finding."""
+def test_cf009_near_miss_what_other_checks_compare(tmp_path: Path) -> None:
+    """Limits, the resolver's interval and identities have checks of their own: one problem is one finding."""
     tree = Tree(tmp_path)
     tree.replace("node2", "nats.config", "max_mem: 256MB\n  max_file: 1GB", "max_mem: 512MB\n  max_file: 2GB")
     tree.replace("node2", "nats.config", 'interval: "2m"', 'interval: "1m"')

@@ -62,7 +62,7 @@ def test_id005_near_miss_account_signed_by_a_signing_key(tmp_path: Path) -> None
 
 
 def test_id005_near_miss_expired_is_another_matter(tmp_path: Path) -> None:
-    """A JWT that is out of date is intact: ID006 reports it, not this rule."""
+    """A JWT that is out of date is intact: ID006 reports it, not this check."""
     assert silent("ID005", everywhere(healthy(), expires_at=int(NOW) - DAY))
 
 
@@ -288,6 +288,6 @@ def test_id006_near_miss_credentials_made_for_a_short_time(lifetime: int) -> Non
 
 
 def test_id006_absent_without_credentials() -> None:
-    """Where no credentials were given, none can expire: the rule is not undecided for want of them."""
+    """Where no credentials were given, none can expire: the check is not undecided for want of them."""
     none = Missing(State.ABSENT, "no credentials file (--creds)")
     assert silent("ID006", replace(healthy(), credentials=none))

@@ -1,4 +1,4 @@
-"""Rules on JetStream's limits and the resolver's block, on snapshots."""
+"""Checks on JetStream's limits and the resolver's block, on snapshots."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_cf003_absent(nodes: int) -> None:
 
 
 def test_cf003_near_miss_jetstream_is_off() -> None:
-    """A node whose JetStream is off has no limits to compare: that is another rule's."""
+    """A node whose JetStream is off has no limits to compare: that is another check's."""
     assert silent("CF003", with_config(healthy(), "node2", jetstream=None))
     assert silent("CF003", with_limits(healthy(), "node2", enabled=False, max_file=1))
 

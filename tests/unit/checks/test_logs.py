@@ -1,4 +1,4 @@
-"""Rules about logs: what goes on is reported, what is over is not."""
+"""Checks about logs: what goes on is reported, what is over is not."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ def test_js006_near_miss_leader_by_another_name_than_the_directory() -> None:
 
 
 def test_js006_near_miss_a_server_that_was_not_heard() -> None:
-    """A server that did not answer follows nobody otherwise: the rule is skipped and says for which."""
+    """A server that did not answer follows nobody otherwise: the check is skipped and says for which."""
     cluster = changed(healthy(), "node2", jetstream=Missing(State.TIMED_OUT, "JSZ was not answered in time"))
     assert skipped("JS006", cluster).startswith("node2: ")
 

@@ -319,7 +319,7 @@ def test_rt001_fault_one_of_three_names_what_is_to_be_set() -> None:
 
 
 def test_rt001_near_miss_a_node_that_was_not_asked_is_not_without_a_name() -> None:
-    """Lack of evidence is no absence: the rule is skipped for that node and finds nothing."""
+    """Lack of evidence is no absence: the check is skipped for that node and finds nothing."""
     cluster = changed(healthy(), "node2", cluster_name=Missing(State.TIMED_OUT, "no answer"))
     assert skipped("RT001", cluster) == "node2: no answer"
 

@@ -1,4 +1,4 @@
-"""Rules that compare two samples: JS003 and JS008 tell which way a lag goes, JS012 which leaders moved."""
+"""Checks that compare two samples: JS003 and JS008 tell which way a lag goes, JS012 which leaders moved."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def test_ac008_near_miss_streams_that_were_deleted() -> None:
 
 
 def test_ac008_near_miss_one_server_serves_it() -> None:
-    """Other rules report replicas that are missing on some nodes."""
+    """Other checks report replicas that are missing on some nodes."""
     cluster = with_streams(
         healthy(3), lambda node, stream: None if (stream.account, node) == (USER, "node2") else stream
     )
@@ -69,7 +69,7 @@ def test_ac008_near_miss_one_server_serves_it() -> None:
 
 
 def test_ac008_near_miss_the_jwt_is_refused() -> None:
-    """Other rules report an account that the servers refuse, whatever they are restarted for."""
+    """Other checks report an account that the servers refuse, whatever they are restarted for."""
     cluster = not_loaded(USER)
     other = token("account", USER, "O" + "C" * 55)
     accounts = tuple(replace(each, token=other) if each.key == USER else each for each in cluster.accounts)

@@ -171,7 +171,7 @@ def test_an_orderly_shutdown_is_told() -> None:
 
 
 def test_a_disk_that_is_full_is_one_finding() -> None:
-    """The node that is down has it as its reason; the rule on disks does not repeat it."""
+    """The node that is down has it as its reason; the check on disks does not repeat it."""
     cluster = down(FATAL.format(f"{JETSTREAM}write {STORE}/meta.inf.tmp: no space left on device"))
     node = cluster.node("node2")
     assert node is not None

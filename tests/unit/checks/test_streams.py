@@ -225,7 +225,7 @@ def test_js003_near_miss_a_followers_view() -> None:
 
 
 def test_js003_near_miss_followers_alone_were_asked() -> None:
-    """Without the leader's answer nothing is said of replicas: the rule is skipped and says why."""
+    """Without the leader's answer nothing is said of replicas: the check is skipped and says why."""
     cluster = healthy()
     leader, _ = jobs(cluster)
     cluster = changed(cluster, leader, jetstream=Missing(State.TIMED_OUT, "JSZ was not answered in time"))

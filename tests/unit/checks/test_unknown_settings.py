@@ -1,4 +1,4 @@
-"""Settings of nats.config that cannot be resolved: each is unknown by itself, and no rule takes it for a fault."""
+"""Settings of nats.config that cannot be resolved: each is unknown by itself, and no check takes it for a fault."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def changes(text: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("nodes", [("node2",), ("node1", "node2", "node3")], ids=["one", "all"])
-def test_no_rule_takes_anything_unknown_for_a_fault(tmp_path: Path, nodes: tuple[str, ...]) -> None:
+def test_no_check_takes_anything_unknown_for_a_fault(tmp_path: Path, nodes: tuple[str, ...]) -> None:
     tree = Tree(tmp_path)
     usual = titles(tree.cluster())
     texts = {name: changes(tree.read(name, "nats.config")) for name in nodes}
@@ -67,7 +67,7 @@ def test_no_rule_takes_anything_unknown_for_a_fault(tmp_path: Path, nodes: tuple
     assert not faults, json.dumps(faults, indent=1)
 
 
-def test_a_name_from_the_environment_costs_the_rules_about_names_alone(tmp_path: Path) -> None:
+def test_a_name_from_the_environment_costs_the_checks_about_names_alone(tmp_path: Path) -> None:
     tree = Tree(tmp_path)
     before = undecided(tree.cluster())
     for name in tree.names:
@@ -87,7 +87,7 @@ def test_the_environment_of_the_doctor_is_that_of_no_node(tmp_path: Path, monkey
     assert skipped("RT004", tree.cluster()).count("nats.config: $POD_NAME (server_name) is unknown") == 1
 
 
-def test_every_rule_gives_one_reason_for_several_values(tmp_path: Path) -> None:
+def test_every_check_gives_one_reason_for_several_values(tmp_path: Path) -> None:
     tree = Tree(tmp_path)
     tree.replace("node2", "nats.config", "server_name: node2", "server_name: $POD_NAME")
     tree.replace("node2", "nats.config", "max_mem: 256MB", "max_mem: $JS_MEM")

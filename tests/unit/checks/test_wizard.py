@@ -33,7 +33,7 @@ def test_id004_near_miss_one_identity_is_shared(shared: str) -> None:
 
 
 def test_id004_near_miss_a_node_that_cannot_be_read() -> None:
-    """A node whose identity is not known has no other one: the rule is skipped and says for which node."""
+    """A node whose identity is not known has no other one: the check is skipped and says for which node."""
     lost = Missing(State.DENIED, "permission denied")
     cluster = changed(healthy(), "node3", operator=lost, system_account=lost)
     assert skipped("ID004", cluster) == "node3: permission denied"

@@ -1,4 +1,4 @@
-"""What all rules put in the same words: lists of nodes, sizes, keys. CF010, CF003 and ID002 stand for the others."""
+"""What all checks put in the same words: lists of nodes, sizes, keys. CF010, CF003 and ID002 stand for the others."""
 
 from __future__ import annotations
 

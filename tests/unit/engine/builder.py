@@ -1,4 +1,4 @@
-"""Rules and findings made by hand, from as few words as a test needs."""
+"""Checks and findings made by hand, from as few words as a test needs."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ def check(
 
 
 def saying(*said: object) -> Callable[[Cluster], Iterator[Any]]:
-    def rule(_cluster: Cluster) -> Iterator[Any]:
+    def this_check(_cluster: Cluster) -> Iterator[Any]:
         yield from said
 
-    return rule
+    return this_check
 
 
 def finding(

@@ -14,10 +14,10 @@ FILES = (Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG, Kind.ACCOUNT_FILES, Kind.STREAM
 SILENT = Missing(State.TIMED_OUT, "no answer within 5 s")
 
 
-def test_a_report_has_every_rule_in_order_and_every_problem() -> None:
-    rules = [check("XY002", saying(finding("a"))), check("XY001")]
+def test_a_report_has_every_check_in_order_and_every_problem() -> None:
+    checks = [check("XY002", saying(finding("a"))), check("XY001")]
 
-    report = diagnose(rules, healthy(), problems=["rules of x: broken"])
+    report = diagnose(checks, healthy(), problems=["rules of x: broken"])
 
     assert [(result.code, result.status) for result in report.results] == [
         ("XY002", Status.FAILED),

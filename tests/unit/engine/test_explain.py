@@ -21,9 +21,9 @@ ACCOUNT, OTHER_ACCOUNT = Subject("account", "AXY"), Subject("account", "AZZ")
 STREAM, OTHER_STREAM = Subject("stream", "KV_a", "AXY"), Subject("stream", "KV_b", "AXY")
 
 
-def outcomes(*rules: tuple[str, tuple[Because, ...], tuple[Finding, ...]]) -> tuple[Outcome, ...]:
+def outcomes(*checks: tuple[str, tuple[Because, ...], tuple[Finding, ...]]) -> tuple[Outcome, ...]:
     return run(
-        [check(code, saying(*findings), explained_by=because) for code, because, findings in rules],
+        [check(code, saying(*findings), explained_by=because) for code, because, findings in checks],
         CLUSTER,
     )
 
@@ -73,7 +73,7 @@ def test_a_finding_is_folded_under_one_that_shares_what_it_must(
     assert folded(root, leaf, same) is is_folded
 
 
-def test_the_first_explanation_that_a_rule_names_wins() -> None:
+def test_the_first_explanation_that_a_check_names_wins() -> None:
     because = (Because("ZZ001", Same.CLUSTER), Because(TIP, Same.CLUSTER), Because(ROOT, Same.CLUSTER))
 
     found = explain(outcomes((ROOT, (), (finding("a"),)), (TIP, (), (finding("c"),)), (LEAF, because, (finding("b"),))))
@@ -94,7 +94,7 @@ def test_a_chain_is_kept_as_it_is_and_stands_root_first() -> None:
     assert [item.code for item in found] == [ROOT, LEAF, TIP]
 
 
-def test_rules_that_explain_one_another_make_no_circle() -> None:
+def test_checks_that_explain_one_another_make_no_circle() -> None:
     ring = {ROOT: LEAF, LEAF: TIP, TIP: ROOT}
 
     found = explain(
@@ -105,7 +105,7 @@ def test_rules_that_explain_one_another_make_no_circle() -> None:
     assert [item.code for item in found if item.cause is None] == [found[0].code]
 
 
-def test_a_rule_that_explains_itself_makes_no_circle() -> None:
+def test_a_check_that_explains_itself_makes_no_circle() -> None:
     found = explain(outcomes((ROOT, (Because(ROOT, Same.CLUSTER),), (finding("a"), finding("b")))))
 
     assert len(found) == 2
@@ -200,7 +200,7 @@ def test_the_very_same_finding_twice_is_one() -> None:
     assert found.id == finding_id(ROOT, finding("a"))
 
 
-def test_the_severity_is_the_rules_unless_the_finding_says_another() -> None:
+def test_the_severity_is_the_checks_unless_the_finding_says_another() -> None:
     found = explain(outcomes((ROOT, (), (finding("a"), finding("b", severity=Severity.INFO)))))
 
     assert [(item.severity, item.finding.subject.name) for item in found] == [
@@ -209,7 +209,7 @@ def test_the_severity_is_the_rules_unless_the_finding_says_another() -> None:
     ]
 
 
-def test_the_docs_are_those_of_the_rule() -> None:
+def test_the_docs_are_those_of_the_check() -> None:
     assert explain(outcomes((ROOT, (), (finding("a"),))))[0].docs == "docs/rules.md#aa001"
 
 
@@ -219,13 +219,13 @@ def test_nothing_found_is_nothing_explained() -> None:
 
 def test_many_findings_under_many_are_matched_in_no_time() -> None:
     many = [Subject("stream", f"KV_{number}", "AXY") for number in range(5_000)]
-    rules = outcomes(
+    checks = outcomes(
         (ROOT, (), tuple(finding(subject, "node1") for subject in many)),
         (LEAF, (Because(ROOT, Same.SUBJECT),), tuple(finding(subject, "node2") for subject in many)),
         (TIP, (Because(LEAF, Same.SUBJECT | Same.NODES),), tuple(finding(subject, "node2") for subject in many)),
     )
 
-    work, found = instructions(lambda: explain(rules))
+    work, found = instructions(lambda: explain(checks))
 
     assert sum(item.cause is None for item in found) == len(many)
     # to compare every pair takes several instructions for each of the others

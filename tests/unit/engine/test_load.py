@@ -12,7 +12,7 @@ from symphony_doctor import api
 from symphony_doctor.engine.load import Loaded, LoadFailure, load
 from symphony_doctor.engine.providers import GROUP, Provider, directory_provider, installed_providers
 
-RULE = '''
+CHECK_SOURCE = '''
 from symphony_doctor.api import Kind, Severity, check
 
 @check("{code}", name="{name}", severity=Severity.ERROR, needs=(Kind.RUNNING,))
@@ -31,8 +31,8 @@ def _imported() -> Iterator[None]:
         del sys.modules[name]
 
 
-def rule(code: str, name: str = "") -> str:
-    return RULE.format(code=code, name=name or f"rule-{code.lower()}")
+def check_source(code: str, name: str = "") -> str:
+    return CHECK_SOURCE.format(code=code, name=name or f"rule-{code.lower()}")
 
 
 def directory(path: Path, **modules: str) -> Path:
@@ -54,16 +54,18 @@ def errors(result: Loaded) -> list[str]:
     return [broken.error for broken in result.broken]
 
 
-def test_a_directory_of_rules_is_loaded_sorted_by_code(tmp_path: Path) -> None:
-    result = loaded(tmp_path, b=rule("XY001"), a=rule("XY002"))
+def test_a_directory_of_checks_is_loaded_sorted_by_code(tmp_path: Path) -> None:
+    result = loaded(tmp_path, b=check_source("XY001"), a=check_source("XY002"))
 
     assert (codes(result), result.broken) == (["XY001", "XY002"], ())
     assert {check.origin for check in result.checks} == {str(tmp_path)}
 
 
-def test_helpers_are_imported_relatively_and_give_no_rules(tmp_path: Path) -> None:
-    result = loaded(tmp_path, _names="NAME = 'from-a-helper'", rules=f"from ._names import NAME\n{rule('XY001')}")
-    aside = loaded(tmp_path / "aside", _rules=rule("XY009"), rules=rule("XY001"))
+def test_helpers_are_imported_relatively_and_give_no_checks(tmp_path: Path) -> None:
+    result = loaded(
+        tmp_path, _names="NAME = 'from-a-helper'", rules=f"from ._names import NAME\n{check_source('XY001')}"
+    )
+    aside = loaded(tmp_path / "aside", _rules=check_source("XY009"), rules=check_source("XY001"))
 
     assert (codes(result), errors(result)) == (["XY001"], [])
     assert (codes(aside), errors(aside)) == (["XY001"], [])
@@ -71,9 +73,9 @@ def test_helpers_are_imported_relatively_and_give_no_rules(tmp_path: Path) -> No
 
 def test_two_directories_have_their_own_modules_and_helpers(tmp_path: Path) -> None:
     one = directory(
-        tmp_path / "one", _code="CODE = 'XY001'", same=rule("XY001").replace('"XY001"', "CODE") + "\n", a=""
+        tmp_path / "one", _code="CODE = 'XY001'", same=check_source("XY001").replace('"XY001"', "CODE") + "\n", a=""
     )
-    two = directory(tmp_path / "two", _code="CODE = 'XY002'", same=rule("XY002").replace('"XY002"', "CODE"))
+    two = directory(tmp_path / "two", _code="CODE = 'XY002'", same=check_source("XY002").replace('"XY002"', "CODE"))
     for path in (one, two):
         text = (path / "same.py").read_text()
         (path / "same.py").write_text(f"from ._code import CODE\n{text}")
@@ -83,22 +85,22 @@ def test_two_directories_have_their_own_modules_and_helpers(tmp_path: Path) -> N
     assert (codes(result), errors(result)) == (["XY001", "XY002"], [])
 
 
-def test_the_same_directory_twice_is_the_same_rules(tmp_path: Path) -> None:
-    path = directory(tmp_path / "rules", a=rule("XY001"))
+def test_the_same_directory_twice_is_the_same_checks(tmp_path: Path) -> None:
+    path = directory(tmp_path / "rules", a=check_source("XY001"))
 
     result = load([directory_provider(path), directory_provider(tmp_path / "other" / ".." / "rules")])
 
     assert (codes(result), result.broken) == (["XY001"], ())
 
 
-def test_a_module_that_imports_anothers_rule_does_not_take_it(tmp_path: Path) -> None:
-    result = loaded(tmp_path, a=rule("XY001"), b="from .a import rule")
+def test_a_module_that_imports_anothers_check_does_not_take_it(tmp_path: Path) -> None:
+    result = loaded(tmp_path, a=check_source("XY001"), b="from .a import rule")
 
     assert (codes(result), result.broken) == (["XY001"], ())
 
 
-@pytest.mark.parametrize("modules", [{}, {"_private": rule("XY001")}, {"notes": "TEXT = 'no rule'"}])
-def test_a_directory_without_a_rule_is_said_to_be_so(tmp_path: Path, modules: dict[str, str]) -> None:
+@pytest.mark.parametrize("modules", [{}, {"_private": check_source("XY001")}, {"notes": "TEXT = 'no rule'"}])
+def test_a_directory_without_a_check_is_said_to_be_so(tmp_path: Path, modules: dict[str, str]) -> None:
     assert loaded(tmp_path, **modules) == Loaded((), (LoadFailure(str(tmp_path), "it contains no checks"),))
 
 
@@ -116,29 +118,38 @@ BROKEN = {
         "X = '\0'",
         "Error: source code string cannot contain null bytes",
     ),  # which one is of the patch release
-    "code": (rule("bad"), "check code 'bad': expected capital letters and three digits, such as XY001"),
-    "code that is no text": (rule("XY001").replace('"XY001"', "3"), "check code 3: expected capital letters"),
-    "name": (rule("XY001", "Bad Name"), "check XY001: name 'Bad Name': expected lower case words joined by hyphens"),
+    "code": (check_source("bad"), "check code 'bad': expected capital letters and three digits, such as XY001"),
+    "code that is no text": (check_source("XY001").replace('"XY001"', "3"), "check code 3: expected capital letters"),
+    "name": (
+        check_source("XY001", "Bad Name"),
+        "check XY001: name 'Bad Name': expected lower case words joined by hyphens",
+    ),
     "no docstring": (
-        rule("XY001").replace('"""A rule."""', ""),
+        check_source("XY001").replace('"""A rule."""', ""),
         "its function needs a docstring, which is the explanation of the check",
     ),
     "severity": (
-        rule("XY001").replace("Severity.ERROR", "'error'"),
+        check_source("XY001").replace("Severity.ERROR", "'error'"),
         "check XY001: severity: 'error': expected a Severity",
     ),
-    "needs": (rule("XY001").replace("Kind.RUNNING", "'running'"), "check XY001: needs: 'running': expected a Kind"),
-    "needs nothing": (rule("XY001").replace("(Kind.RUNNING,)", "None"), "TypeError: 'NoneType' object is not iterable"),
+    "needs": (
+        check_source("XY001").replace("Kind.RUNNING", "'running'"),
+        "check XY001: needs: 'running': expected a Kind",
+    ),
+    "needs nothing": (
+        check_source("XY001").replace("(Kind.RUNNING,)", "None"),
+        "TypeError: 'NoneType' object is not iterable",
+    ),
     "threshold": (
-        rule("XY001").replace("cluster)", "cluster, *, most)"),
+        check_source("XY001").replace("cluster)", "cluster, *, most)"),
         "check XY001: threshold most needs a number as its default",
     ),
     "explained by": (
-        rule("XY001").replace("needs=", "explained_by=['QU001'], needs="),
+        check_source("XY001").replace("needs=", "explained_by=['QU001'], needs="),
         "check XY001: explained_by: 'QU001': expected a Because",
     ),
     "a newer api by its version": (
-        f"API_VERSION = {api.VERSION + 1}\n{rule('XY001')}",
+        f"API_VERSION = {api.VERSION + 1}\n{check_source('XY001')}",
         f"bad.py {NEWER.format(api.VERSION + 1)}",
     ),
     "a newer api by a name": (
@@ -153,7 +164,7 @@ BROKEN = {
 def test_a_broken_module_is_a_value_and_the_rest_is_loaded(tmp_path: Path, what: str) -> None:
     text, error = BROKEN[what]
 
-    result = loaded(tmp_path, bad=text, good=rule("XY002"), zoo=rule("XY003"))
+    result = loaded(tmp_path, bad=text, good=check_source("XY002"), zoo=check_source("XY003"))
 
     assert codes(result) == ["XY002", "XY003"]
     assert [broken.origin for broken in result.broken] == [str(tmp_path)]
@@ -162,7 +173,7 @@ def test_a_broken_module_is_a_value_and_the_rest_is_loaded(tmp_path: Path, what:
 
 @pytest.mark.parametrize("version", [1, api.VERSION])
 def test_an_older_or_equal_api_version_is_taken(tmp_path: Path, version: int) -> None:
-    result = loaded(tmp_path, a=f"API_VERSION = {version}\n{rule('XY001')}")
+    result = loaded(tmp_path, a=f"API_VERSION = {version}\n{check_source('XY001')}")
 
     assert (codes(result), result.broken) == (["XY001"], ())
 
@@ -171,7 +182,7 @@ def test_a_module_that_never_ends_its_import_is_left_behind(tmp_path: Path) -> N
     release = threading.Event()
     sys.modules["_release"] = type(sys)("_release")
     sys.modules["_release"].event = release  # type: ignore[attr-defined]
-    path = directory(tmp_path, bad="from _release import event\nevent.wait()", good=rule("XY002"))
+    path = directory(tmp_path, bad="from _release import event\nevent.wait()", good=check_source("XY002"))
 
     result = load([directory_provider(path)], deadline=0.5)
     release.set()
@@ -183,15 +194,15 @@ def test_a_module_that_never_ends_its_import_is_left_behind(tmp_path: Path) -> N
 def test_what_a_module_prints_at_import_does_not_reach_standard_output(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    result = loaded(tmp_path, noisy=f"print('noise')\n{rule('XY001')}")
+    result = loaded(tmp_path, noisy=f"print('noise')\n{check_source('XY001')}")
 
     assert codes(result) == ["XY001"]
     assert capsys.readouterr() == ("", "noise\n")
 
 
-def test_the_first_rule_with_a_code_keeps_it(tmp_path: Path) -> None:
-    one = directory(tmp_path / "one", a=rule("XY001", "first"))
-    two = directory(tmp_path / "two", a=rule("XY001", "second"), b=rule("XY002"))
+def test_the_first_check_with_a_code_keeps_it(tmp_path: Path) -> None:
+    one = directory(tmp_path / "one", a=check_source("XY001", "first"))
+    two = directory(tmp_path / "two", a=check_source("XY001", "second"), b=check_source("XY002"))
 
     result = load([directory_provider(one), directory_provider(two)])
 
@@ -199,8 +210,8 @@ def test_the_first_rule_with_a_code_keeps_it(tmp_path: Path) -> None:
     assert result.broken == (LoadFailure(str(two), f"code XY001 already belongs to a check of {one}"),)
 
 
-def test_the_first_rule_with_a_name_keeps_it(tmp_path: Path) -> None:
-    result = loaded(tmp_path, a=rule("XY001", "same"), b=rule("XY002", "same"))
+def test_the_first_check_with_a_name_keeps_it(tmp_path: Path) -> None:
+    result = loaded(tmp_path, a=check_source("XY001", "same"), b=check_source("XY002", "same"))
 
     assert codes(result) == ["XY001"]
     assert errors(result) == ["name same of XY002 already belongs to XY001"]
@@ -219,7 +230,9 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_a_package_is_loaded_with_all_its_public_modules(site: Path) -> None:
-    provider = package(site, "rules_of_a_package", rule("XY001"), a=rule("XY002"), _b=rule("XY003"))
+    provider = package(
+        site, "rules_of_a_package", check_source("XY001"), a=check_source("XY002"), _b=check_source("XY003")
+    )
 
     result = load([provider])
 
@@ -228,7 +241,7 @@ def test_a_package_is_loaded_with_all_its_public_modules(site: Path) -> None:
 
 
 def test_a_single_module_is_loaded(site: Path) -> None:
-    directory(site, rules_of_a_module=rule("XY001"))
+    directory(site, rules_of_a_module=check_source("XY001"))
 
     assert codes(load([Provider("rules_of_a_module", "x 1.0")])) == ["XY001"]
 
@@ -247,7 +260,7 @@ def test_a_package_for_a_newer_api_is_not_gone_into(site: Path) -> None:
     assert errors(load([provider])) == [f"rules_of_the_future {NEWER.format(99)}"]
 
 
-def test_the_built_in_rules_come_by_an_entry_point_and_first() -> None:
+def test_the_built_in_checks_come_by_an_entry_point_and_first() -> None:
     first, *_ = installed_providers()
 
     assert (first.module, first.directory) == (GROUP, None)

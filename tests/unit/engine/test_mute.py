@@ -27,7 +27,7 @@ from . import builder
 AT = 1_767_323_045.0
 """2026-01-02 03:04:05 UTC."""
 
-RULES: tuple[Check, ...] = (builder.check("XY001", lambda _cluster: (), severity=Severity.WARNING),)
+CHECKS: tuple[Check, ...] = (builder.check("XY001", lambda _cluster: (), severity=Severity.WARNING),)
 NODES = tuple(NodeCoverage(name, ("files", "nats", "info"), ()) for name in ("node1", "node2", "node3"))
 
 
@@ -59,10 +59,10 @@ def ids(items: tuple[ReportedFinding, ...]) -> list[str]:
 def test_a_muted_finding_does_not_count_and_is_there() -> None:
     """On its last day, too: the exit status is that of a cluster without it."""
     seen = report(found("XY001", "S1"), found("XY001", "S2"))
-    done = mute(seen, RULES, [muting()])
+    done = mute(seen, CHECKS, [muting()])
     assert (ids(done.findings), ids(done.muted)) == (["XY001-S2"], ["XY001-S1"])
     assert [each.state for each in done.mutes] == [MuteState.ACTIVE]
-    alone = mute(report(found("XY001", "S1")), RULES, [muting()])
+    alone = mute(report(found("XY001", "S1")), CHECKS, [muting()])
     assert exit_status(report(found("XY001", "S1")), Severity.WARNING) == 1
     assert exit_status(alone, Severity.WARNING) == 0
     assert alone.is_healthy
@@ -73,25 +73,25 @@ def test_a_muted_finding_does_not_count_and_is_there() -> None:
     [("S1", True), ("S?", True), ("*", True), ("s1", False), ("S", False), ("[S]1", False), ("S[1]", False)],
 )
 def test_an_object_is_named_or_matched_as_a_whole(object_: str, *, is_muted: bool) -> None:
-    done = mute(report(found("XY001", "S1")), RULES, [muting(object_)])
+    done = mute(report(found("XY001", "S1")), CHECKS, [muting(object_)])
     assert bool(done.muted) is is_muted
 
 
 def test_brackets_are_no_pattern() -> None:
-    assert mute(report(found("XY001", "[::1]:6222")), RULES, [muting("[::1]:*")]).muted
+    assert mute(report(found("XY001", "[::1]:6222")), CHECKS, [muting("[::1]:*")]).muted
 
 
 def test_the_account_tells_objects_apart() -> None:
     seen = report(found("XY001", "S1", account="A1"))
-    assert mute(seen, RULES, [replace(muting(), account="A1")]).muted
-    assert not mute(seen, RULES, [replace(muting(), account="A2")]).muted
+    assert mute(seen, CHECKS, [replace(muting(), account="A1")]).muted
+    assert not mute(seen, CHECKS, [replace(muting(), account="A2")]).muted
 
 
 def test_what_it_explains_stays_folded_beneath_it() -> None:
     """At any depth, and nothing of it counts."""
     root, below = found("XY001", "S1"), found("XY002", "S2", cause="XY001-S1")
     deep = found("XY002", "S3", severity=Severity.INFO, cause=below.id)
-    done = mute(report(root, below, deep), RULES, [muting()])
+    done = mute(report(root, below, deep), CHECKS, [muting()])
     assert (ids(done.findings), ids(done.muted)) == ([], [root.id, below.id, deep.id])
     assert "with 2 related findings" in FORMATS["terminal"](done, width=1000, verbosity=1)
 
@@ -111,11 +111,11 @@ def test_what_it_explains_stays_folded_beneath_it() -> None:
 def test_it_is_over_when_the_finding_gets_worse(
     severity: Severity, limit: Severity | None, below: Severity | None, state: MuteState
 ) -> None:
-    """Worse than it was, or than the rule's own severity; what it explains counts as well."""
+    """Worse than it was, or than the check's own severity; what it explains counts as well."""
     seen = [found("XY001", "S1", severity=severity)]
     if below is not None:
         seen.append(found("XY002", "S2", severity=below, cause="XY001-S1"))
-    done = mute(report(*seen), RULES, [muting(severity=limit)])
+    done = mute(report(*seen), CHECKS, [muting(severity=limit)])
     assert done.mutes[0].state is state
     assert bool(done.muted) is (state is MuteState.ACTIVE)
     assert len(done.muted) + len(done.findings) == len(seen)
@@ -131,8 +131,8 @@ def test_it_is_over_when_the_finding_gets_worse(
     ],
 )  # fmt: skip
 def test_expired_and_unused_ones_are_told(seen: Report, until: str, state: MuteState, said: str) -> None:
-    """That of a rule which could not decide is not called unused."""
-    done = mute(seen, RULES, [muting(until=until)])
+    """That of a check which could not decide is not called unused."""
+    done = mute(seen, CHECKS, [muting(until=until)])
     assert done.mutes[0].state is state
     assert (done.findings, done.muted) == (seen.findings, ())
     text = " ".join(FORMATS["terminal"](done, width=1000, verbosity=1).split())
@@ -141,7 +141,7 @@ def test_expired_and_unused_ones_are_told(seen: Report, until: str, state: MuteS
 
 
 def test_a_finding_with_two_mutes_is_muted_once() -> None:
-    done = mute(report(found("XY001", "S1")), RULES, [muting(), muting("*")])
+    done = mute(report(found("XY001", "S1")), CHECKS, [muting(), muting("*")])
     assert ids(done.muted) == ["XY001-S1"]
     assert FORMATS["terminal"](done, width=1000, verbosity=1).count("Muted:") == 1
 
@@ -161,7 +161,7 @@ def test_a_finding_with_two_mutes_is_muted_once() -> None:
     ],
 )
 def test_every_format_shows_and_counts_it(format_: str, shown: str, counted: str) -> None:
-    done = mute(report(found("XY001", "S1")), RULES, [muting()])
+    done = mute(report(found("XY001", "S1")), CHECKS, [muting()])
     text = FORMATS[format_](done, width=1000, verbosity=1)
     assert shown in " ".join(text.split())
     assert counted in text
@@ -171,7 +171,7 @@ def test_every_format_shows_and_counts_it(format_: str, shown: str, counted: str
 def test_json_is_valid_and_as_it_was_without_mutes() -> None:
     seen = report(found("XY001", "S1"))
     seen = replace(seen, findings=(replace(seen.findings[0], id="XY001-0123456789"),))
-    done = json.loads(FORMATS["json"](mute(seen, RULES, [muting()])))
+    done = json.loads(FORMATS["json"](mute(seen, CHECKS, [muting()])))
     jsonschema.validate(done, schema())
     assert [each["state"] for each in done["mutes"]] == ["active"]
     assert [each["id"] for each in done["muted"]] == ["XY001-0123456789"]
@@ -180,7 +180,7 @@ def test_json_is_valid_and_as_it_was_without_mutes() -> None:
 
 def test_what_is_muted_is_not_gone_and_not_new_when_it_is_no_longer() -> None:
     seen = report(found("XY001", "S1"))
-    quiet = mute(seen, RULES, [muting()])
+    quiet = mute(seen, CHECKS, [muting()])
     assert compare(convert(seen), convert(quiet)).gone == ()
     assert compare(convert(quiet), convert(seen)).new == ()
     since = narrowed(quiet, convert(seen)).since
@@ -190,7 +190,7 @@ def test_what_is_muted_is_not_gone_and_not_new_when_it_is_no_longer() -> None:
 
 def test_hostile_texts_are_harmless() -> None:
     seen = report(found("XY001", "S1"))
-    done = mute(seen, RULES, [replace(muting("*"), reason="\x1b[31m|<u>`x`\n")])
+    done = mute(seen, CHECKS, [replace(muting("*"), reason="\x1b[31m|<u>`x`\n")])
     for format_, render in FORMATS.items():
         text = render(done)
         assert "\x1b" not in text, format_
@@ -198,13 +198,13 @@ def test_hostile_texts_are_harmless() -> None:
 
 
 def test_thresholds_that_are_not_the_usual_ones_are_told() -> None:
-    """For people and for programs, and only those: a rule that judges otherwise finds something else."""
-    rules = [
+    """For people and for programs, and only those: a check that judges otherwise finds something else."""
+    checks = [
         builder.check("XY001", lambda _cluster, **_limits: (), parameters=[Parameter("most", 5), Parameter("x", 1)])
     ]
     own = Judging(tuple(Threshold("XY001", name, value, "f") for name, value in (("most", 7), ("x", 1))))
-    usual = diagnose(rules, healthy())
-    judged = diagnose(rules, healthy(), judging=own)
+    usual = diagnose(checks, healthy())
+    judged = diagnose(checks, healthy(), judging=own)
     assert "Threshold: XY001 most = 7, default 5" in " ".join(FORMATS["terminal"](judged, width=1000).split())
     document = json.loads(FORMATS["json"](judged))
     jsonschema.validate(document, schema())

@@ -35,7 +35,7 @@ because = st.builds(Because, st.sampled_from(CODES), st.sampled_from(SAME))
 
 @st.composite
 def outcomes(draw: st.DrawFn) -> list[Outcome]:
-    """Draw what any rules may have found, whichever of each other they say explain them."""
+    """Draw what any checks may have found, whichever of each other they say explain them."""
     return [
         Outcome(
             check(code, explained_by=draw(st.lists(because, max_size=4))),
@@ -78,7 +78,7 @@ def test_no_finding_is_lost_and_none_is_made_up(every: list[Outcome]) -> None:
 
 
 @given(outcomes(), st.data())
-def test_the_order_of_rules_and_findings_changes_nothing(every: list[Outcome], data: st.DataObject) -> None:
+def test_the_order_of_checks_and_findings_changes_nothing(every: list[Outcome], data: st.DataObject) -> None:
     def shuffled(outcome: Outcome) -> Outcome:
         order = data.draw(st.permutations(outcome.findings))
         return Outcome(outcome.check, outcome.result, tuple(order))

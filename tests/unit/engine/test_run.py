@@ -33,7 +33,7 @@ class WordlessError(Exception):
 
 
 def outcome(function: Callable[..., Any]) -> Outcome:
-    """Run a rule before a good one, and see that the good one is not harmed."""
+    """Run a check before a good one, and see that the good one is not harmed."""
     bad, good = run([check("XY001", function), GOOD], CLUSTER, deadline=60.0)
     assert (good.result.status, good.findings) == (Status.FAILED, (finding("good"),))
     return bad
@@ -52,11 +52,11 @@ def gap(node: object, missing: object) -> Gap:
 
 
 def raising(error: BaseException) -> Callable[[Cluster], Iterator[Finding | Gap]]:
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         yield finding("before")
         raise error
 
-    return rule
+    return function
 
 
 def test_nothing_said_is_passed() -> None:
@@ -66,7 +66,7 @@ def test_nothing_said_is_passed() -> None:
     assert (result.code, result.name, result.origin) == ("XY001", "rule-xy001", "a test")
 
 
-def test_a_finding_fails_the_rule() -> None:
+def test_a_finding_fails_the_check() -> None:
     said = outcome(saying(finding("a"), finding("b")))
 
     assert (said.result.status, said.result.reason) == (Status.FAILED, "")
@@ -106,7 +106,7 @@ def test_a_gap_is_unproven_where_the_evidence_was_asked_for(state: State, *, unp
     assert (result.status, result.unproven) == (Status.SKIPPED, unproven)
 
 
-def test_get_on_missing_evidence_skips_the_rule() -> None:
+def test_get_on_missing_evidence_skips_the_check() -> None:
     result = outcome(lambda _cluster: TIMED_OUT.get()).result
 
     assert (result.status, result.reason) == (Status.SKIPPED, "no answer within 5 s")
@@ -131,17 +131,17 @@ def test_a_crash_is_said_with_its_place_and_keeps_what_was_found_before(error: B
 
     assert said.result.status is Status.CRASHED
     assert said.result.reason.startswith(type(error).__name__)
-    assert " in rule, line " in said.result.reason
+    assert " in function, line " in said.result.reason
     assert said.result.reason.endswith("of test_run.py")
     assert said.findings == (finding("before"),)
 
 
 def test_a_crash_does_not_become_a_skip_by_a_gap_before_it() -> None:
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         yield Gap("node1", TIMED_OUT)
         raise ValueError("boom")
 
-    assert outcome(rule).result.status is Status.CRASHED
+    assert outcome(function).result.status is Status.CRASHED
 
 
 def test_the_words_of_an_error_are_cut() -> None:
@@ -169,7 +169,7 @@ def test_the_words_of_an_error_are_cut() -> None:
         (gap("node1", None), "at `$.missing`"),
     ],
 )
-def test_what_is_no_finding_crashes_the_rule_and_not_the_doctor(said: object, reason: str) -> None:
+def test_what_is_no_finding_crashes_the_check_and_not_the_doctor(said: object, reason: str) -> None:
     result = outcome(saying(finding("before"), said)).result
 
     assert result.status is Status.CRASHED
@@ -191,15 +191,15 @@ def test_a_function_that_returns_nothing_crashed() -> None:
     assert "NoneType" in result.reason
 
 
-def test_a_rule_that_never_returns_is_left_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_check_that_never_returns_is_left_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     release = threading.Event()
     monkeypatch.setattr(isolation, "time", mock.Mock(wraps=time, monotonic=count(0, 3).__next__))
 
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         yield finding("before")
         release.wait()
 
-    hung, good = run([check("XY001", rule), GOOD], CLUSTER, deadline=0.5)
+    hung, good = run([check("XY001", function), GOOD], CLUSTER, deadline=0.5)
     release.set()
 
     assert (hung.result.status, hung.result.reason) == (Status.CRASHED, "timed out after 3 s")
@@ -208,48 +208,48 @@ def test_a_rule_that_never_returns_is_left_behind(monkeypatch: pytest.MonkeyPatc
     assert good.result.status is Status.FAILED
 
 
-def test_a_rule_that_works_for_ever_is_left_behind() -> None:
+def test_a_check_that_works_for_ever_is_left_behind() -> None:
     stopped = False
 
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         while not stopped:
             pass
         yield finding()
 
-    hung, good = run([check("XY001", rule), GOOD], CLUSTER, deadline=0.5)
+    hung, good = run([check("XY001", function), GOOD], CLUSTER, deadline=0.5)
     stopped = True
 
     assert (hung.result.status, good.result.status) == (Status.CRASHED, Status.FAILED)
     assert hung.result.reason == "timed out after 0.5 s of CPU time"
 
 
-def test_a_rule_that_waits_for_a_busy_host_does_not_crash() -> None:
-    """Its limit is CPU time: longer by the clock is no fault of the rule."""
+def test_a_check_that_waits_for_a_busy_host_does_not_crash() -> None:
+    """Its limit is CPU time: longer by the clock is no fault of the check."""
 
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         threading.Event().wait(0.6)
         yield finding("late")
 
-    (said,) = run([check("XY001", rule)], CLUSTER, deadline=0.2)
+    (said,) = run([check("XY001", function)], CLUSTER, deadline=0.2)
 
     assert (said.result.status, said.findings) == (Status.FAILED, (finding("late"),))
 
 
-def test_the_cpu_time_of_other_threads_counts_for_no_rule() -> None:
+def test_the_cpu_time_of_other_threads_counts_for_no_check() -> None:
     stop = threading.Event()
 
     def burn() -> None:
         while not stop.is_set():
             sum(range(1000))
 
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         threading.Event().wait(0.6)
         yield finding()
 
     others = [threading.Thread(target=burn) for _ in range(2)]
     for each in others:
         each.start()
-    (said,) = run([check("XY001", rule)], CLUSTER, deadline=0.3)
+    (said,) = run([check("XY001", function)], CLUSTER, deadline=0.3)
     stop.set()
     for each in others:
         each.join()
@@ -257,23 +257,23 @@ def test_the_cpu_time_of_other_threads_counts_for_no_rule() -> None:
     assert said.result.status is Status.FAILED
 
 
-def test_what_a_rule_prints_after_it_was_given_up_does_not_reach_the_report(
+def test_what_a_check_prints_after_it_was_given_up_does_not_reach_the_report(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stdout", sys.stdout)  # put back afterwards
     monkeypatch.setattr(sys, "stderr", sys.stderr)
     given_up, printed = threading.Event(), threading.Event()
 
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         given_up.wait()
-        print("noise")  # noqa: T201 - what the rule must not do
+        print("noise")  # noqa: T201 - what the check must not do
         sys.stdout.write("more")
         sys.stderr.write("more")
         sys.stdout.flush()
         printed.set()
         yield finding()
 
-    run([check("XY001", rule)], CLUSTER, deadline=0.1)
+    run([check("XY001", function)], CLUSTER, deadline=0.1)
     given_up.set()
     assert printed.wait(60)
     print("the report")  # noqa: T201 - as the command line does
@@ -284,11 +284,11 @@ def test_what_a_rule_prints_after_it_was_given_up_does_not_reach_the_report(
 def test_findings_without_end_are_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MOST_FINDINGS", 10)
 
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         while True:
             yield finding("again")
 
-    said = outcome(rule)
+    said = outcome(function)
 
     assert (said.result.status, said.result.reason) == (Status.CRASHED, "yielded more than 10 findings")
     assert said.findings == ()
@@ -300,13 +300,13 @@ def test_as_many_findings_as_allowed_are_kept(monkeypatch: pytest.MonkeyPatch) -
     assert len(outcome(saying(*(finding(str(number)) for number in range(10)))).findings) == 10
 
 
-def test_what_a_rule_prints_does_not_reach_standard_output(capfd: pytest.CaptureFixture[str]) -> None:
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
-        print("noise")  # noqa: T201 - what the rule must not do
+def test_what_a_check_prints_does_not_reach_standard_output(capfd: pytest.CaptureFixture[str]) -> None:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
+        print("noise")  # noqa: T201 - what the check must not do
         sys.stdout.write("more\n")
         yield finding()
 
-    outcome(rule)
+    outcome(function)
     os.write(1, b"the report\n")
 
     out, err = capfd.readouterr()
@@ -315,10 +315,10 @@ def test_what_a_rule_prints_does_not_reach_standard_output(capfd: pytest.Capture
 
 
 def threshold() -> Check:
-    def rule(_cluster: Cluster, *, most: int = 5) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster, *, most: int = 5) -> Iterator[Finding | Gap]:
         yield finding(f"most is {most}")
 
-    return check("XY001", rule, parameters=[Parameter("most", 5)])
+    return check("XY001", function, parameters=[Parameter("most", 5)])
 
 
 @pytest.mark.parametrize(
@@ -331,29 +331,29 @@ def test_thresholds_are_given_by_code(parameters: dict[str, dict[str, float]] | 
     assert said.findings[0].subject.name == seen
 
 
-def test_a_threshold_that_a_rule_does_not_have_is_a_crash_and_no_silence() -> None:
+def test_a_threshold_that_a_check_does_not_have_is_a_crash_and_no_silence() -> None:
     (said,) = run([threshold()], CLUSTER, parameters={"XY001": {"least": 1}})
 
     assert said.result.status is Status.CRASHED
     assert "least" in said.result.reason
 
 
-def test_every_rule_is_timed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_check_is_timed(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = [100.0]
     monkeypatch.setattr(module, "time", mock.Mock(wraps=time, perf_counter=lambda: clock[0]))
 
-    def rule(_cluster: Cluster) -> Iterator[Finding | Gap]:
+    def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         clock[0] += 0.05
         yield finding()
 
-    assert outcome(rule).result.duration_ms == 50
+    assert outcome(function).result.duration_ms == 50
 
 
-def test_no_rule_is_no_outcome() -> None:
+def test_no_check_is_no_outcome() -> None:
     assert run([], CLUSTER) == ()
 
 
-def test_a_rule_may_be_worse_than_its_usual_severity() -> None:
+def test_a_check_may_be_worse_than_its_usual_severity() -> None:
     assert outcome(saying(finding(severity=Severity.CRITICAL))).findings[0].severity is Severity.CRITICAL
 
 

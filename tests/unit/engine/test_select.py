@@ -7,7 +7,7 @@ from symphony_doctor.errors import UnknownCode, UsageError
 
 from .builder import check
 
-RULES = (
+CHECKS = (
     check("JS001", name="replicas-too-low"),
     check("RT001", name="cluster-name"),
     check("RT002", name="route-missing"),
@@ -28,8 +28,8 @@ RULES = (
         (["RT", "RTX"], ["RT001", "JS"], ["RT002", "RTX001"]),
     ],
 )
-def test_rules_are_chosen_in_their_own_order(wanted: list[str], ignored: list[str], left: list[str]) -> None:
-    assert [rule.code for rule in select(RULES, wanted, ignored)] == left
+def test_checks_are_chosen_in_their_own_order(wanted: list[str], ignored: list[str], left: list[str]) -> None:
+    assert [this_check.code for this_check in select(CHECKS, wanted, ignored)] == left
 
 
 @pytest.mark.parametrize(
@@ -46,11 +46,11 @@ def test_rules_are_chosen_in_their_own_order(wanted: list[str], ignored: list[st
 def test_what_matches_nothing_is_an_error_in_either_list(pattern: str, message: str) -> None:
     for wanted, ignored in (([pattern], []), ([], [pattern])):
         with pytest.raises(UnknownCode) as caught:
-            select(RULES, wanted, ignored)
+            select(CHECKS, wanted, ignored)
         assert str(caught.value) == message
 
 
 @pytest.mark.parametrize(("wanted", "ignored"), [([], ["JS", "RT", "RTX"]), (["RT"], ["RT"])])
-def test_a_run_of_no_rule_at_all_is_refused(wanted: list[str], ignored: list[str]) -> None:
+def test_a_run_of_no_check_at_all_is_refused(wanted: list[str], ignored: list[str]) -> None:
     with pytest.raises(UsageError, match="no checks to run"):
-        select(RULES, wanted, ignored)
+        select(CHECKS, wanted, ignored)

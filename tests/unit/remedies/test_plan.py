@@ -104,7 +104,7 @@ def test_four_times_the_findings_take_four_times_the_work(actions: dict[str, Act
             for each in cluster.streams
         )
         cluster = limited(replace(cluster, streams=tuple(every)))
-        report = diagnose([rule for rule in installed_checks() if rule.code == "JS001"], cluster)
+        report = diagnose([check for check in installed_checks() if check.code == "JS001"], cluster)
         repair_access = RepairAccess(
             {each.key: Credentials(label="a test") for each in cluster.accounts}, REPAIR_ACCESS.directories
         )
@@ -117,7 +117,7 @@ def test_four_times_the_findings_take_four_times_the_work(actions: dict[str, Act
     assert many < 4.5 * few
 
 
-def test_every_action_that_a_rule_proposes_exists() -> None:
+def test_every_action_that_a_check_proposes_exists() -> None:
     cluster = one_replica(healthy())
     proposed = {
         remedy.action

@@ -1,4 +1,4 @@
-"""Actions of other people come by the way that rules come."""
+"""Actions of other people come by the way that checks come."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ mine = Action("{name}", "Does it", plan, apply, why_no_undo="there is nothing to
 """
 
 
-def test_an_action_beside_a_rule_is_found(tmp_path: Path) -> None:
+def test_an_action_beside_a_check_is_found(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(ACTION.replace("{name}", "my.action"))
     loaded = load_actions([BUILTIN, directory_provider(tmp_path)])
     assert loaded.broken == ()

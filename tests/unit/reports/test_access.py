@@ -1,4 +1,4 @@
-"""What this access can see: a table of nodes by sources, reasons, and what would let blind rules decide."""
+"""What this access can see: a table of nodes by sources, reasons, and what would let blind checks decide."""
 
 from __future__ import annotations
 

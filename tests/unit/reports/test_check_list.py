@@ -46,18 +46,18 @@ def test_the_list_is_a_table() -> None:
     )
 
 
-def test_the_verbose_list_says_what_a_rule_needs_and_where_it_is_from() -> None:
+def test_the_verbose_list_says_what_a_check_needs_and_where_it_is_from() -> None:
     header, _, line, *_ = list_checks([CHECK], verbose=True).split("\n")
 
     assert header.split() == ["code", "name", "severity", "title", "needs", "origin"]
     assert line.endswith("  streams, stream directories  symphony-doctor 0.1.0")
 
 
-def test_no_rule_is_said_so() -> None:
+def test_no_check_is_said_so() -> None:
     assert list_checks([]).endswith("0 checks. Show one with: symphony-doctor checks explain CODE")
 
 
-def test_a_rule_is_explained_with_all_that_is_known_of_it() -> None:
+def test_a_check_is_explained_with_all_that_is_known_of_it() -> None:
     assert explain_check(CHECK, width=60) == (
         "JS003 replica-unhealthy (error)\n"
         "\n"
@@ -77,7 +77,7 @@ def test_a_rule_is_explained_with_all_that_is_known_of_it() -> None:
     )
 
 
-def test_what_a_rule_has_not_is_left_out() -> None:
+def test_what_a_check_has_not_is_left_out() -> None:
     page = explain_check(replace(CHECK, needs=(), explained_by=(), parameters=(), origin=""))
 
     assert page.endswith("\n\nNeeds:        no specific data\nOrigin:       unknown")
@@ -88,7 +88,7 @@ def test_a_page_has_any_width(width: int) -> None:
     assert "    nats stream info STREAM\n" in explain_check(CHECK, width=width)
 
 
-def test_a_rule_of_someone_else_cannot_write_escape_sequences() -> None:
+def test_a_check_of_someone_else_cannot_write_escape_sequences() -> None:
     check = replace(CHECK, title="\x1b[31mred", explanation="\x1b]0;title\x07text", origin="\x9b2J/x")
 
     assert "\x1b" not in list_checks([check], verbose=True) + explain_check(check)

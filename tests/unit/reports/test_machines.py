@@ -74,7 +74,7 @@ def test_junit_counts_what_it_holds() -> None:
     assert found.attrib["timestamp"] == "2026-01-02T03:04:05"
 
 
-def test_junit_is_read_by_a_parser_of_others_with_the_outcome_of_every_rule() -> None:
+def test_junit_is_read_by_a_parser_of_others_with_the_outcome_of_every_check() -> None:
     results = (
         builder.result("JS001", "name", Status.FAILED),
         builder.result("XY001", "crash", Status.CRASHED, "boom"),

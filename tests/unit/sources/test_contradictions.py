@@ -62,7 +62,7 @@ def test_two_leaders_and_then_one() -> None:
     assert drop_contradictions(first, again) == tuple(again)
 
 
-def test_two_leaders_twice_the_same_is_for_the_rules_to_judge() -> None:
+def test_two_leaders_twice_the_same_is_for_the_checks_to_judge() -> None:
     split = three("node1", "node2", "node2")
     assert drop_contradictions(contradictions(split), split) == tuple(split)
 
@@ -177,7 +177,7 @@ def without_route(name: str, other: str, server_id: str | None = None) -> Server
 
 
 def test_a_server_whose_routes_are_being_made() -> None:
-    """Two servers without a route: the same two starts twice is for the rules, a new start is no evidence."""
+    """Two servers without a route: the same two starts twice is for the checks, a new start is no evidence."""
 
     def pair(server_id: str) -> list[Observation]:
         return [without_route("node1", "node2"), without_route("node2", "node1", server_id), answers("node3")]
