@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from symphony_doctor.engine.run import Outcome
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.check import Because, Check, Same
-from symphony_doctor.model.finding import Finding, Severity, Subject
+from symphony_doctor.model.finding import Finding, Severity, Subject, account_of
 from symphony_doctor.model.report import ReportedFinding
 
 DOCS = "docs/rules.md#{}"
@@ -133,18 +133,13 @@ def _fits(item: ReportedFinding, because: Because) -> bool:
 
 
 def _keys(item: ReportedFinding, same: Same) -> Iterator[_Shared]:
-    account = _account_of(item) if Same.ACCOUNT in same else None
+    account = account_of(item.finding.subject) if Same.ACCOUNT in same else None
     if Same.ACCOUNT in same and not account:
         return
     subject = item.finding.subject if Same.SUBJECT in same else None
     nodes = sorted(set(item.finding.nodes)) if Same.NODES in same else [None]
     for node in nodes:
         yield subject, account, node
-
-
-def _account_of(item: ReportedFinding) -> str | None:
-    subject = item.finding.subject
-    return subject.name if subject.kind == "account" else subject.account
 
 
 def _cause(item: ReportedFinding, check: Check, candidates: _Candidates, causes: dict[str, str]) -> str | None:

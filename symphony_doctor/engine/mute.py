@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 from msgspec.structs import replace
 
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.finding import Severity, Subject
+from symphony_doctor.model.finding import Severity, Subject, account_of
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.report import MuteResult, MuteState, Report, ReportedFinding, Status
 
@@ -96,7 +96,7 @@ def _is_meant_with_others(
 
 
 def _is_meant(each: Mute, subject: Subject) -> bool:
-    account = subject.name if subject.kind == "account" else subject.account
+    account = account_of(subject)
     # brackets are no pattern: they stand in addresses
     pattern = each.object.replace("[", "[[]")
     return (each.account is None or each.account == account) and fnmatchcase(subject.name, pattern)

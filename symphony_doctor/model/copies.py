@@ -279,14 +279,7 @@ class Copies:
 
     @cached_property
     def _states(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
-        """The states by node, account and name. Nested, because a tuple key would double the memory of each state."""
-        found: dict[str, dict[str, dict[str, StreamState]]] = {}
-        for node in self._cluster.nodes:
-            if isinstance(node.jetstream, Seen):
-                by_account = found[node.name] = {}
-                for each in node.jetstream.value.streams:
-                    by_account.setdefault(each.account, {})[each.config.name] = each
-        return found
+        return stream_states((node.name, node) for node in self._cluster.nodes)
 
     @cached_property
     def _positions(self) -> Mapping[tuple[str, str], Mapping[str, Position]]:
@@ -315,6 +308,17 @@ class Copies:
     @cached_property
     def _healthy(self) -> frozenset[str]:
         return frozenset(node.name for node in self._cluster.nodes if _is_healthy(node))
+
+
+def stream_states(nodes: Iterable[tuple[str, Node]]) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
+    """Return the states by the given name, account and stream. A tuple key would double the memory of each state."""
+    found: dict[str, dict[str, dict[str, StreamState]]] = {}
+    for name, node in nodes:
+        if isinstance(node.jetstream, Seen):
+            by_account = found[name] = {}
+            for each in node.jetstream.value.streams:
+                by_account.setdefault(each.account, {})[each.config.name] = each
+    return found
 
 
 def _is_healthy(node: Node) -> bool:

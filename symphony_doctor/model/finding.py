@@ -50,6 +50,11 @@ class Subject(Struct, frozen=True):
     account: str | None = None
 
 
+def account_of(subject: Subject) -> str | None:
+    """Return the key of the account that a subject is, or belongs to."""
+    return subject.name if subject.kind == "account" else subject.account
+
+
 class EvidenceEntry(Struct, frozen=True):
     """One line of evidence: its ``source``, such as a node, its location, and the expected and actual values."""
 

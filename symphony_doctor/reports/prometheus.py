@@ -7,7 +7,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
-from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.finding import Severity, account_of
 from symphony_doctor.model.report import MuteState, Report, ReportedFinding, Status
 from symphony_doctor.reports._summary import muted_by
 from symphony_doctor.reports._words import one_line
@@ -51,7 +51,8 @@ def to_prometheus(report: Report) -> str:
     details = gauge("finding_info", "A finding that is a root cause, with its account.", *_FINDING, "account", "id")
     for found in report.roots:
         roots.labels(cluster, *_labels(found)).set(1)
-        details.labels(cluster, *_labels(found), one_line(_account(found)), one_line(found.id)).set(1)
+        account = account_of(found.finding.subject) or ""
+        details.labels(cluster, *_labels(found), one_line(account), one_line(found.id)).set(1)
     _set_earliest(
         gauge("certificate_expiry_timestamp_seconds", "Time at which a certificate expires.", "node", "port", "source"),
         (
@@ -81,11 +82,6 @@ def _set_earliest(gauge: Gauge, times: Iterable[tuple[tuple[str, ...], float]]) 
     for labels, at in sorted(times, key=lambda each: (each[0], -each[1])):
         # a JWT can claim a time that no float holds
         gauge.labels(*map(one_line, labels)).set(max(-_LATEST, min(at, _LATEST)))
-
-
-def _account(found: ReportedFinding) -> str:
-    subject = found.finding.subject
-    return subject.name if subject.kind == "account" else subject.account or ""
 
 
 def _labels(found: ReportedFinding) -> Iterator[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
 
-from symphony_doctor.model.copies import Copies, Vote, copy_of, is_other_history
+from symphony_doctor.model.copies import Copies, Vote, copy_of, is_other_history, stream_states
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.raft import peer_id
@@ -165,14 +165,7 @@ class WholeCopies(Assignments):
 
     @cached_property
     def _states_by_server(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
-        """The states by server, account and name. Nested, because a tuple key would double each state's memory."""
-        found: dict[str, dict[str, dict[str, StreamState]]] = {}
-        for node in self._cluster.nodes:
-            if isinstance(node.jetstream, Seen):
-                by_account = found[node.peer_name] = {}
-                for each in node.jetstream.value.streams:
-                    by_account.setdefault(each.account, {})[each.config.name] = each
-        return found
+        return stream_states((node.peer_name, node) for node in self._cluster.nodes)
 
 
 @lru_cache(maxsize=256)
