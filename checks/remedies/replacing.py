@@ -88,7 +88,7 @@ def _give_identity(name: str, source: str, *, number: int) -> tuple[AnyStep, ...
     )
 
 
-def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, first: str = "") -> Remedy:
+def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remedy:
     """Copy the store of one node to others, and start all of them with it."""
     holder = cluster.node(source)
     others = [node for name in targets if (node := cluster.node(name)) is not None]
@@ -114,7 +114,7 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, first
     )
     commands += step("5. Wait until the cluster is healthy", WAIT)
     return Remedy(
-        first or f"Copy the storage of {source} to {listing(names)} before any of them starts",
+        f"Copy the storage of {source} to {listing(names)} before any of them starts",
         tuple(commands),
         Risk.DISRUPTIVE,
     )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import io
 import json
 import re
 from collections.abc import Callable, Mapping
@@ -100,11 +99,6 @@ def to_json(kind: object, value: object) -> bytes:
         return json.dumps(encoded, separators=(",", ":")).encode()
 
 
-def from_json(kind: object, data: bytes, name: str, schema: int = SCHEMA) -> Any:  # noqa: ANN401 - a value of ``kind``
-    """Read a value of a type from the file ``name`` of a bundle of that schema. Raises ``BundleError``."""
-    return read_json(kind, io.BytesIO(data).read, name, schema)
-
-
 def read_json(
     kind: object,
     read: Callable[[int], bytes],
@@ -112,7 +106,10 @@ def read_json(
     schema: int = SCHEMA,
     limits: Mapping[str, int] | None = None,
 ) -> Any:  # noqa: ANN401 - a value of ``kind``
-    """Do as ``from_json`` with a file that ``read`` gives block by block; for ``limits`` see ``JsonStream``."""
+    """Read a value of a type from the file ``name`` of a bundle of that schema. Raises ``BundleError``.
+
+    ``read`` gives the file block by block; for ``limits`` see ``JsonStream``.
+    """
 
     def whole() -> object:
         stream = JsonStream(read, _upgrade_from(schema) if schema < SCHEMA else None, limits)

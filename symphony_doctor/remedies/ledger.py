@@ -99,13 +99,13 @@ async def take_record(
     return Record(key, tuple(copies), await read_full(account, servers))
 
 
-async def record_stream(account: Requester, info: dict[str, Any], server: str = "") -> StreamCopy:
+async def record_stream(account: Requester, info: dict[str, Any]) -> StreamCopy:
     """Record a stream with its consumers, by the response to STREAM.INFO. Raises ``RepairFailed``."""
     subject = f"$JS.API.CONSUMER.LIST.{info['config']['name']}"
     # a leader counts only the consumers on its own server
     may_have = info["state"].get("consumer_count") or scaling.count_members(info) > 1
     consumers = await scaling.list_all(account, subject, "consumers") if may_have else ()
-    return stream_copy(info, consumers, server)
+    return stream_copy(info, consumers)
 
 
 async def read_full(account: Requester, servers: Servers | None, *, has_changed: bool = False) -> tuple[str, ...]:

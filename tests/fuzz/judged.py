@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Mapping
 from functools import cache, partial
 from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, check_time, from_json
+from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, check_time, read_json
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.report import Report, Status
 from symphony_doctor.reports import FORMATS
@@ -40,7 +41,7 @@ def judged(seen: Snapshot) -> Report:
 
 @cache
 def _recorded() -> Snapshot:
-    seen: Snapshot = from_json(Snapshot, samples.bundled(SNAPSHOT)[0], SNAPSHOT)
+    seen: Snapshot = read_json(Snapshot, io.BytesIO(samples.bundled(SNAPSHOT)[0]).read, SNAPSHOT)
     return seen
 
 
@@ -57,7 +58,7 @@ def _answer(endpoint: str, data: bytes) -> None:
 
 
 def _snapshot(data: bytes) -> None:
-    seen: Snapshot = from_json(Snapshot, data, SNAPSHOT)
+    seen: Snapshot = read_json(Snapshot, io.BytesIO(data).read, SNAPSHOT)
     check_time(seen.observed_at)
     if seen.earlier is not None:
         check_time(seen.earlier.observed_at)

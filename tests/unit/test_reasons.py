@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import errno
+import io
 import re
 import socket
 from collections import Counter
@@ -13,7 +14,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.manifest import from_json, to_json
+from symphony_doctor.bundles.manifest import read_json, to_json
 from symphony_doctor.model.evidence import Missing, Reason, State
 from symphony_doctor.model.reason import sentence
 from symphony_doctor.sources.deadline import connection_failure, describe_connection_error
@@ -120,7 +121,7 @@ def test_each_reason_has_a_state_and_a_sentence_of_its_own(reason: Reason) -> No
     assert "{" not in missing.why
     assert len(missing.why.split()) <= 20
     assert "  " not in replace(missing, where="").why
-    assert from_json(Missing, to_json(Missing, missing), "snapshot.json") == missing
+    assert read_json(Missing, io.BytesIO(to_json(Missing, missing)).read, "snapshot.json") == missing
     others = [Missing.of(each, "node2:4222", "detail", "name") for each in Reason if each is not reason]
     assert all((each.state, each.why) != (missing.state, missing.why) for each in others)
 

@@ -42,7 +42,6 @@ def operator_claims(
     system_account: str | None = None,
     signing_keys: Iterable[str] = (),
     strict_signing_key_usage: bool = False,
-    account_server_url: str | None = None,
     operator_service_urls: Iterable[str] = (),
     expires_at: int | None = None,
     not_before: int | None = None,
@@ -50,7 +49,6 @@ def operator_claims(
     """Claims of an operator, to be signed by its own seed. Times in Unix seconds."""
     nats = {
         "signing_keys": list(signing_keys),
-        "account_server_url": account_server_url,
         "operator_service_urls": list(operator_service_urls),
         "system_account": system_account,
         "strict_signing_key_usage": strict_signing_key_usage,
@@ -101,7 +99,7 @@ def account_claims(
 
 def scoped_key(public: str, role: str, *, publish: Iterable[str], subscribe: Iterable[str]) -> dict[str, Any]:
     """Give the entry of a signing key that dictates what the users it signs may do."""
-    template = {**_permissions(publish, (), subscribe, ()), **_USER_LIMITS}
+    template = {"pub": _set(allow=list(publish)), "sub": _set(allow=list(subscribe)), **_USER_LIMITS}
     return {"kind": "user_scope", "key": public, "role": role, "template": template, "description": ""}
 
 
@@ -114,7 +112,6 @@ def user_claims(
     publish: Iterable[str] = (),
     deny_publish: Iterable[str] = (),
     subscribe: Iterable[str] = (),
-    deny_subscribe: Iterable[str] = (),
     bearer: bool = False,
     expires_at: int | None = None,
     not_before: int | None = None,
@@ -127,7 +124,8 @@ def user_claims(
     nats: dict[str, Any] = {"pub": {}, "sub": {}, "issuer_account": issuer_account}
     if not scoped:
         nats |= {
-            **_permissions(publish, deny_publish, subscribe, deny_subscribe),
+            "pub": _set(allow=list(publish), deny=list(deny_publish)),
+            "sub": _set(allow=list(subscribe)),
             **_USER_LIMITS,
             "bearer_token": bearer,
         }
@@ -152,18 +150,6 @@ _USER_LIMITS: Final = {"subs": _NO_LIMIT, "data": _NO_LIMIT, "payload": _NO_LIMI
 
 def _typed(kind: str, nats: dict[str, Any]) -> dict[str, Any]:
     return {**_set(**nats), "type": kind, "version": 2}
-
-
-def _permissions(
-    publish: Iterable[str],
-    deny_publish: Iterable[str],
-    subscribe: Iterable[str],
-    deny_subscribe: Iterable[str],
-) -> dict[str, Any]:
-    return {
-        "pub": _set(allow=list(publish), deny=list(deny_publish)),
-        "sub": _set(allow=list(subscribe), deny=list(deny_subscribe)),
-    }
 
 
 def _jetstream(limits: JetStreamLimits) -> dict[str, Any]:

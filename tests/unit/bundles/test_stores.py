@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Sequence
 
 import pytest
 
-from symphony_doctor.bundles.manifest import SNAPSHOT, from_json, to_json
+from symphony_doctor.bundles.manifest import SNAPSHOT, read_json, to_json
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.jetstream import StreamDirectory
@@ -39,7 +40,7 @@ def renamed(stream: StreamDirectory) -> StreamDirectory:
 )
 def test_streams_come_back(streams: Sequence[StreamDirectory]) -> None:
     kind = tuple[StreamDirectory, ...]
-    assert from_json(kind, to_json(kind, tuple(streams)), SNAPSHOT) == tuple(streams)
+    assert read_json(kind, io.BytesIO(to_json(kind, tuple(streams))).read, SNAPSHOT) == tuple(streams)
 
 
 @pytest.mark.parametrize(
@@ -56,4 +57,4 @@ def test_streams_come_back(streams: Sequence[StreamDirectory]) -> None:
 )
 def test_accounts_come_back(accounts: Sequence[AccountFile]) -> None:
     kind = tuple[AccountFile, ...]
-    assert from_json(kind, to_json(kind, tuple(accounts)), SNAPSHOT) == tuple(accounts)
+    assert read_json(kind, io.BytesIO(to_json(kind, tuple(accounts))).read, SNAPSHOT) == tuple(accounts)
