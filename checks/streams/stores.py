@@ -37,7 +37,7 @@ from symphony_doctor.api import (
 )
 
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
-from ..remedies.commands import LIST_SERVERS, RESTART, open_file
+from ..remedies.commands import LIST_SERVERS, RESTART, open_file, together
 from ..remedies.starting import preparation
 from ..remedies.stores import mount_volume, move_store, use_own_store
 
@@ -241,7 +241,9 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=Subject("setting", "jetstream.store_dir"),
             nodes=names,
             evidence=tuple(EvidenceEntry(name, stores[name].where, "a separate directory", path) for name in names),
-            remedies=tuple(use_own_store(node, _lasting(node)) for node in guests if len(guests) < cluster.majority),
+            remedies=together(
+                *(use_own_store(node, _lasting(node)) for node in guests if len(guests) < cluster.majority)
+            ),
         )
 
 

@@ -135,4 +135,4 @@ def _doubt(objections: list[Objection]) -> str:
         return ""
     if objections[0].ground is Ground.UNKNOWN:
         return "Go on only if it says yes, or if you have checked what it cannot see"
-    return f"Go on only if you accept that {objections[0].text.partition(':')[0]}"
+    return f"Go on only if you accept that {objections[0].text}"
