@@ -86,16 +86,22 @@ class Gating:
         self, step: AnyStep, names: tuple[str, ...], waived: set[Ground], *, is_outage: bool
     ) -> OkToStop | None:
         objections = self._gate.objections(names, step.operation or Operation.STOP)
-        forbidding = (COMING_BACK if is_outage else _FORBID) - waived
+        # under the name of another node it adds nothing to the quorum, until this remedy gives it its own
+        is_renamed = waived >= COMING_BACK and self._shares_name(names[-1])
+        forbidding = (COMING_BACK if is_outage else _FORBID) - waived - ({Ground.QUORUM} if is_renamed else set())
         if against := next((each for each in objections if each.ground in forbidding), None):
             refusal = f"Do not {step.operation} {step.node} yet. {against.sentence}"
             return OkToStop(names, refusal=refusal, heading=step.heading)
         found = self._gate.stopping(names)
         # ok-to-stop would refuse what this remedy is there to do
         is_repair = step.operation is Operation.STOP and not waived.isdisjoint(each.ground for each in objections)
-        if is_outage or is_repair or found.dangers or not self._gate.serves(names):
+        if is_outage or is_repair or is_renamed or found.dangers or not self._gate.serves(names):
             return None
         return OkToStop(names, _doubt([each for each in objections if each.ground not in waived]), heading=step.heading)
+
+    def _shares_name(self, name: str) -> bool:
+        names = {node.name: node.peer_name for node in self._cluster.nodes if node.is_up}
+        return [*names.values()].count(names.get(name, "")) > 1
 
     @cached_property
     def _holdings(self) -> Holdings:

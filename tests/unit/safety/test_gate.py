@@ -108,6 +108,19 @@ def test_a_node_that_hangs_is_restarted_although_another_one_is_down() -> None:
     assert printed(hung, Restart(node="node2")).lines == (RESTART,)
 
 
+def test_only_the_remedy_that_renames_it_restarts_a_node_with_the_name_of_another() -> None:
+    server = Seen(replace(healthy().node("node2").server.get(), server_name="node1"), "VARZ")
+    config = replace(
+        healthy().node("node2").nats_config.get(), server_name=healthy().nodes[0].nats_config.get().server_name
+    )
+    twice = changed(
+        healthy(), "node2", server_name=Seen("node1", "VARZ"), server=server, nats_config=Seen(config, "nats.config")
+    )
+    steps = (Edit(("nats.config",), node="node2"), Restart(node="node2", is_prepared=True))
+    assert printed(twice, *steps, repairs_start=True).lines == ("# Edit nats.config", RESTART)
+    assert RESTART not in printed(twice, *steps).lines
+
+
 def test_only_the_restart_of_the_forbidden_node_is_left_out() -> None:
     steps = (Restart(node="node1"), Wait(), Restart(node="node2"), Wait(), Restart(node="node3"))
     remedy = printed(forbidding.only_copy_in_memory("node2"), *steps)
