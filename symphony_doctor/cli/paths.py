@@ -57,6 +57,15 @@ def _named(text: str) -> tuple[str | None, str]:
     return (name, path) if given and name and "/" not in name else (None, text)
 
 
+def in_full(text: str) -> str:
+    """Return ``[NAME=]PATH`` with a path that works from any directory."""
+    name, path = (None, text) if is_remote(text) else _named(text)
+    if is_remote(path) or is_container(path):
+        return text
+    full = Path(expanded(path)).absolute()
+    return str(full) if name is None else f"{name}={full}"
+
+
 def _node(text: str, *, sudo: bool) -> NodeDirectory:
     # a URL may have an equals sign in it, and no name has a colon
     name, directory = (None, text) if is_remote(text) else _named(text)

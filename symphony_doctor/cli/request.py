@@ -22,8 +22,8 @@ from symphony_doctor.cli.inventory import (
 )
 from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.options import OPTIONS, samples_option
+from symphony_doctor.cli.paths import in_full, log_file, node_directories
 from symphony_doctor.cli.paths import load_balancers as balancer_files
-from symphony_doctor.cli.paths import log_file, node_directories
 from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import UsageError
 from symphony_doctor.sources.remote.container_host import KUBERNETES, ContainerHost
@@ -132,17 +132,10 @@ def _in_full(options: Mapping[str, Any], logs: tuple[str, ...]) -> dict[str, obj
     paths = {name: each.absolute() for name, each in options.items() if isinstance(each, Path)}
     return paths | {
         "creds": tuple(each.absolute() for each in options["creds"]),
-        "node": tuple(map(_named_path_in_full, options["node"])),
-        "log": tuple(map(_named_path_in_full, logs)),
+        "node": tuple(map(in_full, options["node"])),
+        "log": tuple(map(in_full, logs)),
         "offline": False,
     }
-
-
-def _named_path_in_full(text: str) -> str:
-    """Return ``[NAME=]PATH`` with a full path, if that is one of this machine."""
-    name, separator, path = ("", "", text) if Path(expanded(text)).exists() else text.partition("=")
-    local = Path(expanded(path))
-    return f"{name}{separator}{local.absolute()}" if path and local.exists() else text
 
 
 def _words(options: Mapping[str, object]) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.engine.isolation import log_traceback
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
 from symphony_doctor.model.action import Refusal
@@ -29,6 +30,9 @@ _ALIKE: Final = 3
 _MOST_PLANNED: Final = 20
 """Findings of one check that are planned. Further ones get the command of these."""
 
+_PLANNED_STREAMS: Final = 20_000
+"""Each plan reads all streams, so a large cluster gets fewer plans: about this many streams for one check."""
+
 
 def with_fix_commands(
     report: Report, cluster: Cluster, request: Request, options: tuple[str, ...], services: Mapping[str, str]
@@ -40,6 +44,7 @@ def with_fix_commands(
     offers = _Offers(cluster, request, services)
     built_in = {each.code for each in report.results if each.origin == BUILT_IN_ORIGIN}
     roots, every = (Counter(each.code for each in found) for found in (report.roots, report.findings))
+    most = max(_ALIKE, min(_MOST_PLANNED, _PLANNED_STREAMS // max(1, len(cluster.streams))))
     planned: Counter[str] = Counter()
     latest: dict[tuple[str, str | None], tuple[str, ...]] = {}
 
@@ -49,7 +54,7 @@ def with_fix_commands(
         remedy = proposal(found) or found.finding.remedies[0]
         key = (found.code, remedy.action)
         planned[found.code] += 1
-        if planned[found.code] > _MOST_PLANNED:
+        if planned[found.code] > most:
             command = latest.get(key, ()) if remedy.action else ()
         elif (flags := offers.flags(remedy, found)) is None:
             return found
@@ -90,6 +95,13 @@ class _Offers:
 
     def flags(self, remedy: Remedy, found: ReportedFinding) -> tuple[str, ...] | None:
         """Return the options with which `fix` applies a remedy of a finding; ``None`` if it would not."""
+        try:
+            return self._flags(remedy, found)
+        except Exception as error:  # noqa: BLE001 - a fault in one plan must not cost the diagnosis
+            log_traceback(error)
+            return None
+
+    def _flags(self, remedy: Remedy, found: ReportedFinding) -> tuple[str, ...] | None:
         gates = [each for each in remedy.procedure if isinstance(each, OkToStop)]
         may_restart = not any(each.refusal or each.doubt for each in gates)
         if proposal(found) is None:

@@ -7,6 +7,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Finding, Remedy, Restart, Seen, Severity, Start, Subject, check
+from symphony_doctor.cli.paths import in_full
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
 from symphony_doctor.model.report import Report
@@ -63,3 +64,20 @@ def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:
     assert RepairOptions().others(report) == set()
     many = offered(healthy(), *(Remedy(each.name, (Start(node=each.name),)) for each in healthy().nodes))
     assert {each.split()[3] for each in commands(many)} == {"XX001"}
+
+
+def test_a_plan_that_fails_costs_only_its_offer(monkeypatch) -> None:
+    monkeypatch.setattr("symphony_doctor.workflows.fix_offers.steps_of", lambda *_: 1 / 0)
+    report = offered(healthy(), Remedy("Scale", (), action="stream.set-replicas"), restart("node2"))
+    assert sorted(map(bool, commands(report))) == [False, True]
+
+
+def test_the_options_of_an_offer_work_from_any_directory(monkeypatch, tmp_path: Path) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert [in_full(each) for each in ("n1", "a=n1", "./a=b")] == [
+        f"{tmp_path}/n1",
+        f"a={tmp_path}/n1",
+        f"{tmp_path}/a=b",
+    ]
+    for elsewhere in ("ssh://h/opt/a=b", "a=ssh://h/opt", "docker://c/opt", "a=k8s://n/p/opt"):
+        assert in_full(elsewhere) == elsewhere
