@@ -74,7 +74,10 @@ def parameters_of(remedy: Remedy) -> dict[str, str]:
             return {"refused": reason}
         if isinstance(step, _Executable):
             found.append(replace(step, heading="", discards=None))
-    return {"title": remedy.title, "risk": remedy.risk, "steps": msgspec.json.encode(found).decode()}
+    try:
+        return {"title": remedy.title, "risk": remedy.risk, "steps": msgspec.json.encode(found).decode()}
+    except UnicodeEncodeError:
+        return {"refused": "a file name is not valid UTF-8. Do this by hand"}
 
 
 def _why_by_hand(step: AnyStep) -> str:

@@ -221,6 +221,7 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
         (edit(SettingChange("port")), "edit nats.config by hand"),
         (Command(("sudo", "rm", "-r", "storage"), "node2"), "one of its commands needs a person"),
         (Command(("nats", "stream", "rm", "S", "-f")), "one of its commands needs a person"),
+        (MoveAside("a\udcff", Aside("a"), node="node2"), "a file name is not valid UTF-8. Do this by hand"),
         (ByHand(heading="Copy the other streams"), "do this by hand: Copy the other streams"),
         (OkToStop(("node1",), refusal="Do not stop node1 yet"), "Do not stop node1 yet"),
     ],
