@@ -214,3 +214,21 @@ def test_fix_scales_a_bucket_with_the_credentials_of_its_owner_alone(lab: HostLa
     assert roots(lab["node1"].doctor("run --json")) == [("JS001", list(made.nodes))]
     done = lab["node1"].doctor(f"fix --yes --json --repair-creds {give(lab, 'alice')}")
     assert (done.status, roots(done)) == (0, [])
+
+
+@pytest.mark.parametrize("is_by_id", [False, True], ids=["as offered", "by the ID of the finding"])
+def test_the_command_that_the_report_offers_repairs_the_finding(lab: HostLab, *, is_by_id: bool) -> None:
+    lab.set_system_seed(is_there=True)
+    here, diagnosis = lab["node1"], "run --json --ssh --timeout 30s --select CF008"
+    with lab.following():
+        asyncio.run(lab.break_("config-drift", "node1"))
+        (finding,) = here.doctor(diagnosis).report["findings"]
+        (remedy,) = finding["remedies"]
+        assert remedy["fix_command"] == "symphony-doctor fix --select CF008 --restart --ssh"
+        assert remedy["blocks"][-1]["lines"] == [
+            "symphony-doctor ok-to-stop node1 --ssh &&",
+            "sudo systemctl restart symphony",
+        ]
+        command = remedy["fix_command"].replace("CF008", finding["id"] if is_by_id else "CF008")
+        assert "node1: restart ..." in here.sh(f"{command} --yes --timeout 30s").out
+    assert here.doctor(diagnosis).report["findings"] == []
