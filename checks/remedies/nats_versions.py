@@ -1,4 +1,4 @@
-"""What old versions of the nats command line lose of a stream, and how a command keeps them from running.
+"""Version guards for commands where an old nats command line would drop stream settings.
 
 The command line reads a configuration into its own structure and sends that back, without the keys that it does not
 know. So a command for a stream with newer settings must contain a word that old versions refuse.

@@ -82,7 +82,7 @@ def edit_stream(
         options = (bucket_option or option, str(value), *options)
         version = "0.3.2" if _ONLY_NEW_VERSIONS in options else ""
         return Nats(("kv", "edit"), stream.removeprefix("KV_"), options, version=version)
-    # every version turns acknowledgements on unless it is told otherwise
+    # every version turns acknowledgements on unless --no-ack is given
     kept = ("--no-ack",) if config is not None and config.shown.get("no_ack") == "true" else ()
     command = Nats(("stream", "edit"), stream, (option, str(value), "-f", *kept), asks=stream.startswith("KV_"))
     return keeping_settings(command, config)

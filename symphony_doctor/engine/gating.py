@@ -1,6 +1,6 @@
 """Puts every step that stops a node behind the gate.
 
-A restart that the gate refuses is not printed, and the title says why. Where a restart only pauses some streams, or
+A restart that the gate refuses is not printed, and the title shows why. Where a restart only pauses some streams, or
 where the doctor cannot tell, a person decides. Any other restart follows ``ok-to-stop``, which asks again when the
 commands are pasted.
 """
@@ -58,7 +58,7 @@ class Gating:
         """Return some steps with the decision of the gate before each one that stops a node."""
         every = tuple(steps)
         together = _stopped_together(every)
-        # such a procedure says that it stops the cluster
+        # such a procedure is marked as stopping the whole cluster
         is_outage = self._cluster.size > 1 and max(map(len, together), default=0) >= self._cluster.majority
         found: list[AnyStep] = []
         for at, (step, names) in enumerate(zip(every, together, strict=True)):

@@ -46,7 +46,7 @@ class _Said(Struct, frozen=True):
 
 
 class _Unusable(Exception):  # noqa: N818 - named by what it is
-    """A check yielded what is no finding and no gap."""
+    """A check yielded a value that is neither a finding nor a gap."""
 
 
 def run(
@@ -172,7 +172,7 @@ def _interned(finding: Finding, parts: dict[Any, Any]) -> Finding:
 def _sound(said: object) -> Finding | Gap:
     """Return a finding or gap whose every field is of the type that it says. Raises ``_Unusable``.
 
-    Annotations bind nobody, and what a check yields is sorted, joined and written by others.
+    Type annotations are not enforced, and other code sorts, joins and writes what a check yields.
     """
     if not isinstance(said, Finding | Gap):
         raise _Unusable(f"yielded a {type(said).__name__}, not a Finding or a Gap")

@@ -147,7 +147,7 @@ class LabServers:
             self.state.save(self.root)
 
     def add_account(self, name: str, *, jetstream: bool = True) -> str:
-        """Make a user account with credentials, known to nobody yet; its public key."""
+        """Create a user account with credentials, without pushing it. Return its public key."""
         account = create_user_account(self.keys.identity, name, jetstream=jetstream)
         self.keys.users.append(account)
         self.keys.save(self.root)

@@ -72,7 +72,7 @@ def contradictions(observations: Iterable[Observation]) -> Contradictions:
 def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> tuple[Observation, ...]:
     """Return the second look, without what contradicts itself in another way than the ``first`` time. Pure.
 
-    Who names no leader contradicts nobody: that is for the checks.
+    A server that reports no leader is not a contradiction; the checks handle that case.
     """
     every = tuple(again)
     now = contradictions(every)

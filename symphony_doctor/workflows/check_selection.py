@@ -24,7 +24,7 @@ def load_checks(directories: tuple[Path, ...], judging: Judging = DEFAULT_JUDGIN
 
 
 def providers(directories: tuple[Path, ...]) -> tuple[Provider, ...]:
-    """Return where checks come from: what is installed, and the directories named."""
+    """Return the sources of checks: installed packages and the given directories."""
     return (*installed_providers(), *(directory_provider(each) for each in directories))
 
 
