@@ -154,7 +154,7 @@ from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling
 from symphony_doctor.steps.containers import pod_of, start_pod
 
-VERSION = 7
+VERSION = 8
 """The API version. Each addition raises it, and nothing is removed. See docs/writing-a-check.md."""
 
 Hands = ActionIO
@@ -174,12 +174,14 @@ def check(
     protects_data: bool = False,
     compares: bool = False,
     repairs_start: bool = False,
+    must_last: bool = False,
 ) -> Callable[[RuleFunction], Check]:
     """Turn a function into a ``Check``. Nothing is registered: the loader finds the checks of a module.
 
     Set ``transient`` if the findings are normal for some minutes while a cluster starts. ``protects_data`` lists its
     findings before all others. A check that ``compares`` nodes cannot pass on only some of them. With
-    ``repairs_start``, its remedies may restart a node whose configuration or certificate is wrong. Raises
+    ``repairs_start``, its remedies may restart a node whose configuration or certificate is wrong. With
+    ``must_last``, a finding makes the doctor take a second sample, and counts only if that shows it too. Raises
     ``ValueError`` for invalid metadata, which the doctor reports as a broken plugin.
     """
 
@@ -199,6 +201,7 @@ def check(
             protects_data=protects_data,
             compares=compares,
             repairs_start=repairs_start,
+            must_last=must_last,
         )
 
     return decorate

@@ -75,6 +75,8 @@ class Check(Struct, frozen=True):
     """it compares all nodes, so a pass on only some of them proves nothing"""
     repairs_start: bool = False
     """its remedies remove what keeps a node from starting or rejoining, so the gate lets them restart it"""
+    must_last: bool = False
+    """a busy healthy cluster shows its findings for a moment, so they count only if a second sample shows them too"""
 
     def __post_init__(self) -> None:
         """Validate every field that the engine and the reports rely on."""
@@ -115,6 +117,7 @@ def _fault(check: Check) -> str | None:
         ("transient", (check.transient,), bool),
         ("compares", (check.compares,), bool),
         ("repairs_start", (check.repairs_start,), bool),
+        ("must_last", (check.must_last,), bool),
         ("protects_data", (check.protects_data,), bool),
     )
     for what, values, expected in typed:
