@@ -269,6 +269,13 @@ class StreamState(Struct, frozen=True, gc=False):
     consumers: int = 0
     api_level: int = 0
 
+    @property
+    def deleted(self) -> int:
+        """Return the number of sequences between the first and the last that have no message (``num_deleted``)."""
+        if not self.first_sequence or self.last_sequence <= self.first_sequence:
+            return 0
+        return max(0, self.last_sequence - self.first_sequence + 1 - self.messages)
+
 
 class StreamListing(Struct, frozen=True):
     """The streams of one account, as their leaders report them to a user of the account (STREAM.LIST).
@@ -316,12 +323,41 @@ class Consumer(Struct, frozen=True, gc=False):
     """the other servers with a replica, by name or else by peer id"""
 
 
+class MetaSnapshot(Struct, frozen=True):
+    """The last snapshot of the meta group on one server, and the log entries since then (JSZ, from 2.12).
+
+    ``taken_at`` is in Unix seconds and ``duration`` in seconds. Both are 0 if the server took none since its start.
+    """
+
+    pending_entries: int
+    pending_bytes: int
+    taken_at: float
+    duration: float
+
+
 class MetaView(Struct, frozen=True):
-    """The meta group as one server reports it (JSZ ``meta_cluster``). ``leader`` is empty if it has no leader."""
+    """The meta group as one server reports it (JSZ ``meta_cluster``). ``leader`` is empty if it has no leader.
+
+    ``pending`` is the number of API requests in the server's queues. It and ``snapshot`` are ``None`` if unknown.
+    """
 
     leader: str
     size: int
     replicas: tuple[Replica, ...]
+    pending: int | None = None
+    snapshot: MetaSnapshot | None = None
+
+
+class ApiRequests(Struct, frozen=True, gc=False):
+    """Counters of JetStream API requests since the server started. ``errors`` are the refused ones among ``total``.
+
+    With an ``account``, they are the sum over all servers as this server knows it, and ``in_flight`` is 0.
+    """
+
+    total: int
+    errors: int
+    in_flight: int = 0
+    account: str = ""
 
 
 class JetStream(Struct, frozen=True):
@@ -329,7 +365,8 @@ class JetStream(Struct, frozen=True):
 
     ``unresolved`` are the JWTs that the server uses for accounts with streams, and that no resolver has any more.
     ``api_level`` determines which streams the server can load; it is 0 before 2.11. ``consumers`` are those that the
-    server leads. ``consumers_lacking`` is the reason why some of them are unknown.
+    server leads. ``consumers_lacking`` is the reason why some of them are unknown. ``api`` is ``None`` if unknown.
+    ``account_api`` has only the accounts with refused requests.
     """
 
     enabled: bool
@@ -347,6 +384,8 @@ class JetStream(Struct, frozen=True):
     api_level: int = 0
     consumers: tuple[Consumer, ...] = ()
     consumers_lacking: Missing | None = None
+    api: ApiRequests | None = None
+    account_api: tuple[ApiRequests, ...] = ()
 
 
 def reported_accounts(jetstream: Evidence[JetStream]) -> frozenset[str] | None:

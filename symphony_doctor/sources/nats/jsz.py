@@ -13,8 +13,10 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from symphony_doctor.model.jetstream import (
+    ApiRequests,
     Consumer,
     JetStream,
+    MetaSnapshot,
     MetaView,
     Replica,
     StreamConfig,
@@ -113,13 +115,30 @@ class StreamList(msgspec.Struct):
             each.name = msgspec.json.decode(each.config, type=_Named).name
 
 
+class _Api(msgspec.Struct):
+    level: Whole = 0
+    total: int | None = None
+    errors: int = 0
+    inflight: int = 0
+
+
 class _AccountDetail(msgspec.Struct):
     name: str
     id: str = ""
+    api: _Api = msgspec.field(default_factory=_Api)
     stream_detail: tuple[_StreamDetail, ...] | None = ()
 
 
+class _MetaSnapshot(msgspec.Struct):
+    pending_entries: int = 0
+    pending_size: int = 0
+    last_time: Time | None = None
+    last_duration: Whole = 0
+
+
 class _MetaCluster(msgspec.Struct):
+    pending: Whole | None = None
+    snapshot: _MetaSnapshot | None = None
     leader: str = ""
     cluster_size: Whole = 0
     replicas: tuple[_ClusterReplica, ...] | None = ()
@@ -129,10 +148,6 @@ class _JszConfig(msgspec.Struct):
     max_memory: Whole = 0
     max_storage: Whole = 0
     store_dir: str = ""
-
-
-class _Api(msgspec.Struct):
-    level: Whole = 0
 
 
 class Jsz(msgspec.Struct):
@@ -274,6 +289,7 @@ class JszPages:
         self.lacks_configs = False
         self._first: Jsz | None = None
         self._accounts: list[str] = []
+        self._account_api: list[ApiRequests] = []
         self._streams: list[StreamState] = []
         self._replicas: dict[tuple[object, ...], tuple[Replica, ...]] = {}
 
@@ -284,6 +300,8 @@ class JszPages:
         for account in details:
             key = intern(account.id or account.name)
             self._accounts.append(key)
+            if account.api.errors:
+                self._account_api.append(_requests(account.api, key))
             before = {each.config.name: each for each in self._earlier.get(key, ())}
             self._streams += [_sharing(self._stream(key, each), before) for each in account.stream_detail or ()]
         return len(details)
@@ -323,6 +341,8 @@ class JszPages:
             accounts=tuple(self._accounts),
             streams=tuple(self._streams),
             api_level=first.api.level,
+            api=_requests(first.api) if first.api.total is not None else None,
+            account_api=tuple(self._account_api),
         )
 
     def _shared(self, replicas: tuple[_ClusterReplica, ...]) -> tuple[Replica, ...]:
@@ -389,7 +409,23 @@ def _upstream(upstream: _Upstream) -> UpstreamState:
 def _meta(meta: _MetaCluster | None) -> MetaView | None:
     if meta is None:
         return None
-    return MetaView(meta.leader, meta.cluster_size, _replicas(meta.replicas))
+    snapshot = _snapshot(meta.snapshot) if meta.snapshot else None
+    return MetaView(meta.leader, meta.cluster_size, _replicas(meta.replicas), meta.pending, snapshot)
+
+
+def _snapshot(snapshot: _MetaSnapshot) -> MetaSnapshot:
+    return MetaSnapshot(
+        counted(snapshot.pending_entries),
+        counted(snapshot.pending_size),
+        max(0.0, snapshot.last_time.timestamp()) if snapshot.last_time else 0.0,
+        snapshot.last_duration / _NANOSECONDS,
+    )
+
+
+def _requests(api: _Api, account: str = "") -> ApiRequests:
+    # a counter of requests in flight that went below zero is reported as a number near 2**64
+    in_flight = counted(api.inflight) if api.inflight < 2**63 else 0
+    return ApiRequests(counted(api.total or 0), counted(api.errors), in_flight, account)
 
 
 def _replicas(replicas: tuple[_ClusterReplica, ...] | None) -> tuple[Replica, ...]:
