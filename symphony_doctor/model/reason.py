@@ -178,6 +178,8 @@ class Reason(StrEnum):
     """The detail is why the log that the configuration names cannot be read."""
     NOT_REQUESTED = "not requested", State.NOT_ASKED, "not requested"
     ONE_SAMPLE = "one sample", State.NOT_ASKED, "only one sample was taken; use --samples 2"
+    UNCONFIRMED = "unconfirmed", State.CONTRADICTORY, "seen in one sample only, and may be temporary: {detail}"
+    """The detail is what looked wrong. In a live run, this reason makes the doctor take a second sample."""
     UNKNOWN = "unknown", State.NOT_ASKED, "{detail} is unknown"
     """The detail is the unknown value that this evidence depends on."""
 
