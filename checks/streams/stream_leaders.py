@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Remedy,
     Same,
     Severity,
+    Stream,
     Subject,
     check,
     known,
@@ -22,7 +23,7 @@ from symphony_doctor.api import (
 
 from ..common.clocks import electing
 from ..common.samples import seconds_between
-from ..common.streams import subject_of
+from ..common.streams import YOUNG, subject_of
 from ..common.wording import (
     DIVIDED,
     ISOLATED,
@@ -63,7 +64,8 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     responds for the stream when its account's streams are listed.
 
     What else it could be: an election, which takes up to 9 s. Use --wait to check again later. While no node is down,
-    the check is skipped until settling_seconds after a server started.
+    the check is skipped until settling_seconds after a server started, and an empty stream that is just being created
+    is not reported.
 
     By hand: start the nodes that are down. Do not delete the stream or its files.
 
@@ -78,6 +80,7 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
         if (stream.state is not None or (stream.account, stream.name) in unanswered)
         and not stream.leaders
         and stream.config.num_replicas > 1
+        and not _is_being_created(cluster, stream)
     ]
     young = tuple(electing(cluster, settling_seconds)) if leaderless else ()
     yield from young
@@ -97,6 +100,13 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
                 ),
             ),
         )
+
+
+def _is_being_created(cluster: Cluster, stream: Stream) -> bool:
+    """Return whether a stream is in its first election, which every node can take part in."""
+    state = stream.state
+    is_new = state is not None and not state.last_sequence and cluster.observed_at - state.created_at < YOUNG
+    return is_new and not any(node.is_down for node in cluster.nodes)
 
 
 @check(

@@ -309,6 +309,18 @@ def test_js004_near_miss_a_server_has_just_started() -> None:
     assert "just started" in skipped("JS004", young)
 
 
+def test_js004_near_miss_a_stream_is_being_created() -> None:
+    """Its first election is not over. One that has lasted a minute is a fault."""
+
+    def created(seconds_ago: float) -> Cluster:
+        state = stream_state("KV_new", USER, ("node1", "node2", "node3"))
+        new = replace(state, created_at=NOW - seconds_ago, messages=0, last_sequence=0)
+        return leaderless(plus(healthy(), new), "KV_new")
+
+    assert silent("JS004", created(0.2))
+    assert only("JS004", created(60)).subject.name == "KV_new"
+
+
 def test_js004_fault_of_a_stream_and_of_a_mirror() -> None:
     """A stream that no member knows a leader of, on disk or in memory; two replicas are enough for an election."""
     two = leaderless(plus(healthy(2), stream_state("KV_two", USER, ("node1", "node2"))), "KV_two")
