@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -154,18 +155,21 @@ async def fill(lab: Lab) -> None:
     async with lab.client("alice") as client:
         for name, config in STREAMS.items():
             subject = f"$KV.{name[3:]}" if name.startswith("KV_") else name
-            await buckets.create_streams(client, [{"name": name, "subjects": [f"{subject}.>"]} | config])
+            wanted = {"name": name, "subjects": [f"{subject}.>"]} | config
+            # a message without an acknowledgement is lost until the client's server knows of the new stream
+            await buckets.create_streams(client, [wanted | {"no_ack": False}])
             for number in range(MESSAGES):
                 # two values of a key are the history of a bucket
                 key = f"{subject}.{number if name == 'KV_plain' else number // 2}"
-                await (client.publish(key, b"x") if name == "silent" else buckets.put(client, key, b"%d" % number))
-        await client.flush()
+                await buckets.put(client, key, b"%d" % number)
+            if config.get("no_ack"):
+                await buckets.request(client, f"STREAM.UPDATE.{name}", wanted)
 
 
 async def contents(lab: Lab) -> tuple[dict[str, Any], str]:
     """Return each stream's configuration and messages when all replicas are current, and a follower of ``led``."""
-    found, follower = {}, ""
-    async with asyncio.timeout(60), lab.client("alice") as client:
+    found, follower, until = {}, "", time.monotonic() + 60
+    async with lab.client("alice") as client:
         for name in STREAMS:
             while True:
                 info = await buckets.request(client, f"STREAM.INFO.{name}")
@@ -173,6 +177,7 @@ async def contents(lab: Lab) -> tuple[dict[str, Any], str]:
                 is_whole = len(others) + 1 == info["config"]["num_replicas"] and all(each["current"] for each in others)
                 if is_whole and info["cluster"].get("leader") and info["state"]["last_seq"] >= MESSAGES:
                     break
+                assert time.monotonic() < until, info
                 await asyncio.sleep(0.1)
             follower = others[0]["name"] if name == "led" else follower
             config = info["config"]
