@@ -246,7 +246,7 @@ def test_sudo_that_would_ask_is_said(tree: Path, tmp_path_factory: pytest.TempPa
 def test_a_bundle_of_nodes_behind_ssh(remote: Host, tree: Path) -> None:
     path, temporary, known = tree / "bundle.tar.gz", tree / "temporary", remote.connections
     temporary.mkdir()
-    collect = ("bundle", "collect", "--offline", "--output", path)
+    collect = ("bundle", "collect", "--offline", *_PATIENT, "--output", path)
     environment = {**remote.environment, "TMPDIR": str(temporary)}
     done = doctor(*collect, *behind(remote, tree, *NODES), environment=environment)
     assert done.status == 0, done.err
@@ -280,7 +280,7 @@ def test_anonymous_bundles_name_neither_host_nor_user(remote: Host, tree: Path) 
     )
     path = tree / "bundle.tar.gz"
     url = f"ssh://jane-doe@secret-host.example.com:{remote.port}{tree}/node1"
-    collect = ("bundle", "collect", "--offline", "--anonymize", "--output", path, "--node", url)
+    collect = ("bundle", "collect", "--offline", *_PATIENT, "--anonymize", "--output", path, "--node", url)
     done = doctor(*collect, environment=remote.environment)
     assert done.status == 0, done.err
 
