@@ -12,8 +12,7 @@ from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
-from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.gather import observe
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 
 UNPROVEN = 3
 
@@ -30,13 +29,12 @@ def command(request: Request) -> int:
       symphony-doctor self-test --node /opt/symphony
       symphony-doctor self-test --server nats://node1:4222 --creds system.creds
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.engine.diagnose import diagnose
     from symphony_doctor.reports.access import access_page
 
     known = new_secrets()
     loaded = load_checks((), request.judging)
-    cluster = run_interruptible(observe(request, known))
-    report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=request.judging)
+    diagnosis = diagnose_with_snapshot(request, loaded.checks, known, problems=not_loaded(loaded))
+    report, cluster = run_interruptible(diagnosis)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
     write_clean(access_page(cluster, report, loaded.checks, width=width), known)
     return UNPROVEN if report.is_unproven else 0

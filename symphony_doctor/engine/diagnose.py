@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
 from symphony_doctor import __version__
 from symphony_doctor.engine.expiry import certificate_expiries, jwt_expiries
 from symphony_doctor.engine.explain import explain
+from symphony_doctor.engine.lasting import run_lasting
 from symphony_doctor.engine.mute import mute
 from symphony_doctor.engine.overview import overview_of
-from symphony_doctor.engine.run import DEADLINE, run
+from symphony_doctor.engine.run import DEADLINE, Outcome
 from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, Node
@@ -45,8 +46,21 @@ def diagnose(
     surroundings: Surroundings | None = None,
 ) -> Report:
     """Run ``checks`` over ``cluster`` and return the report, root causes first, and without what is muted."""
-    selected_checks = tuple(checks)
-    outcomes = run(selected_checks, cluster, deadline=deadline, parameters=judging.parameters)
+    outcomes = run_lasting(checks, cluster, deadline=deadline, parameters=judging.parameters)
+    return report_of(outcomes, cluster, problems=problems, judging=judging, surroundings=surroundings)
+
+
+def report_of(
+    outcomes: Sequence[Outcome],
+    cluster: Cluster,
+    *,
+    later: Cluster | None = None,
+    problems: Iterable[str] = (),
+    judging: Judging = DEFAULT_JUDGING,
+    surroundings: Surroundings | None = None,
+) -> Report:
+    """Return the report of checks that have run. A second sample, ``later``, decides which remedies are safe."""
+    selected_checks = tuple(each.check for each in outcomes)
     report = Report(
         doctor_version=__version__,
         generated_at=cluster.observed_at,
@@ -55,7 +69,7 @@ def diagnose(
         results=tuple(outcome.result for outcome in outcomes),
         findings=safeguard(
             explain(outcomes),
-            cluster,
+            cluster if later is None else later,
             {each.code for each in selected_checks if each.protects_data},
             {each.code for each in selected_checks if each.repairs_start},
         ),

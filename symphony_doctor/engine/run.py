@@ -77,6 +77,14 @@ def run(
     return tuple(outcomes)
 
 
+def outcome_of(
+    check: Check, findings: Iterable[Finding], gaps: Iterable[Gap], seconds: float, cluster: Cluster
+) -> Outcome:
+    """Return the outcome of a check that has yielded these findings and gaps."""
+    said = _Said(tuple(findings), tuple(gaps), "", seconds)
+    return Outcome(check, _result(check, said, cluster), said.findings)
+
+
 def _result(check: Check, said: _Said, cluster: Cluster) -> CheckResult:
     unproven = False
     if said.crash:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -19,6 +19,8 @@ from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.sources.archive import Visit, open_bundle
 from symphony_doctor.sources.files.reading import read_failure
 from symphony_doctor.sources.observation import NodeFiles, Observation, PortProbe, ServerAnswers, Snapshot, UiAnswers
+
+_Observed = TypeVar("_Observed", bound=Observation)
 
 
 class Bundle(Struct, frozen=True):
@@ -93,7 +95,10 @@ def merged(bundles: Iterable[Bundle]) -> Snapshot:
     _refuse_twice(every)
     shared = {name for name, count in Counter(_directories(every)).items() if count > 1}
     snapshots = [each.snapshot for each in every]
-    newest = max(snapshots, key=lambda each: each.observed_at)
+    last = max(every, key=lambda each: each.snapshot.observed_at)
+    newest, earlier = last.snapshot, last.snapshot.earlier
+    if earlier is not None:
+        earlier = replace(earlier, observations=tuple(_apart(each, last.path, shared) for each in earlier.observations))
     return Snapshot(
         observed_at=newest.observed_at,
         network=any(each.network for each in snapshots),
@@ -102,7 +107,7 @@ def merged(bundles: Iterable[Bundle]) -> Snapshot:
         observations=tuple(
             _apart(observation, each.path, shared) for each in every for observation in each.snapshot.observations
         ),
-        earlier=newest.earlier,
+        earlier=earlier,
     )
 
 
@@ -123,7 +128,7 @@ def _refuse_twice(bundles: tuple[Bundle, ...]) -> None:
             seen[place] = each.path
 
 
-def _apart(observation: Observation, path: Path, shared: set[str]) -> Observation:
+def _apart(observation: _Observed, path: Path, shared: set[str]) -> _Observed:
     """Tell a directory from the one of the same path in another bundle: it is what joins a node's evidence."""
     if not isinstance(observation, NodeFiles | ServerAnswers | UiAnswers | PortProbe):
         return observation

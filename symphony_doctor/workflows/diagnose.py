@@ -8,6 +8,7 @@ import shutil
 import sys
 import time
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -16,7 +17,8 @@ from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.engine.diagnose import diagnose, report_of
+from symphony_doctor.engine.lasting import run_lasting, unconfirmed
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
@@ -31,9 +33,10 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.surroundings import Access, Surroundings
-from symphony_doctor.workflows.gather import observe, observe_or_stop, pause_or_stop
+from symphony_doctor.workflows.gather import cluster_of, gather, pause_or_stop, until_stopped, with_earlier
 from symphony_doctor.workflows.next_command import credentials_command, next_command
 from symphony_doctor.workflows.node_services import services_in
+from symphony_doctor.workflows.second_sample import second_sample
 
 _PAUSE = 1.0
 """Seconds between two looks while waiting."""
@@ -86,19 +89,16 @@ async def diagnose_with_snapshot(
     stoppable: bool = False,
     hosts: NodeHosts | None = None,
 ) -> tuple[Report, Cluster]:
-    """Do as ``look``, and return the snapshot too."""
+    """Do as ``diagnose_cluster``, and return the snapshot too."""
     selected_checks, reasons = tuple(checks), tuple(problems)
     until = time.monotonic() + wait
     before: Report | None = None
     while True:
         began = time.process_time()
-        cluster, stopped = (
-            await observe_or_stop(request, known) if stoppable else (await observe(request, known, hosts), False)
-        )
-        report = replace(judge(request, selected_checks, cluster, problems=reasons), is_interrupted=stopped)
-        if stopped:
+        report, cluster = await _diagnose_once(request, selected_checks, known, reasons, hosts, stoppable=stoppable)
+        if report.is_interrupted:
             tell_interrupted()
-        if stopped or report.is_healthy or time.monotonic() >= until:
+        if report.is_interrupted or report.is_healthy or time.monotonic() >= until:
             return report, cluster
         tell_waiting(before, report, selected_checks, until - time.monotonic(), known)
         before = report
@@ -106,6 +106,38 @@ async def diagnose_with_snapshot(
         if await (pause_or_stop(pause) if stoppable else asyncio.sleep(pause, result=False)):
             tell_interrupted()
             return replace(report, is_interrupted=True), cluster
+
+
+async def _diagnose_once(
+    request: Request,
+    checks: tuple[Check, ...],
+    known: Secrets,
+    problems: tuple[str, ...],
+    hosts: NodeHosts | None,
+    *,
+    stoppable: bool,
+) -> tuple[Report, Cluster]:
+    """Run all checks on one sample, and those with an unconfirmed finding again on a second one."""
+    seen, stopped = await until_stopped(partial(gather, known=known, hosts=hosts), request, stoppable=stoppable)
+    taken_at, cluster, later = time.monotonic(), cluster_of(seen), None
+    run = partial(run_lasting, parameters=request.judging.parameters)
+    with checking_notice(cluster):
+        outcomes = run(checks, cluster)
+    doubtful = unconfirmed(outcomes)
+    if doubtful and request.is_live and not stopped and seen.earlier is None:
+        needs = {kind for each in doubtful for kind in each.needs}
+        sampling = partial(second_sample, known=known, hosts=hosts, first=seen, needs=needs, taken_at=taken_at)
+        second, stopped = await until_stopped(sampling, request, stoppable=stoppable)
+        if not stopped:
+            later = with_earlier(cluster_of(second), cluster)
+            confirmed = {each.check.code: each for each in run(doubtful, later)}
+            outcomes = tuple(confirmed.get(each.check.code, each) for each in outcomes)
+    surroundings = surroundings_of(request, cluster)
+    with checking_notice(cluster):
+        report = report_of(
+            outcomes, cluster, later=later, problems=problems, judging=request.judging, surroundings=surroundings
+        )
+    return replace(report, is_interrupted=stopped), cluster if later is None else later
 
 
 def judge(request: Request, checks: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:

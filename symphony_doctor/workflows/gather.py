@@ -6,25 +6,37 @@ import asyncio
 import signal
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from symphony_doctor.assemble import Scope, assemble
 from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.model.access import Means, UsedAccess
-from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster
+from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import collect
 from symphony_doctor.sources.contradictions import PAUSE, contradictions, drop_contradictions
 from symphony_doctor.sources.name_redaction import names_in, places_in, without_secrets
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
-from symphony_doctor.sources.observation import Observation, Sample, ServerAnswers, Snapshot
+from symphony_doctor.sources.observation import (
+    NodeFiles,
+    Observation,
+    ResolverPack,
+    RouteProbe,
+    Sample,
+    ServerAnswers,
+    ServiceAnswer,
+    Snapshot,
+)
 from symphony_doctor.sources.progress import ProgressControl
 from symphony_doctor.sources.request import Request
+
+T = TypeVar("T")
 
 
 async def gather(request: Request, known: Secrets, hosts: NodeHosts | None = None) -> Snapshot:
@@ -51,7 +63,7 @@ async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapsho
     earlier, observations = await _earlier(request, known, hosts)
     began = time.time()
     if observations is None:
-        observations = await _settled(replace(request, earlier=earlier), known, hosts)
+        observations = await _settled(replace(request, earlier=earlier or request.earlier), known, hosts)
     _learn(known, observations)
     now = without_secrets(
         Snapshot(
@@ -135,14 +147,15 @@ async def observe(request: Request, known: Secrets, hosts: NodeHosts | None = No
     return cluster_of(await gather(request, known, hosts))
 
 
-async def observe_or_stop(request: Request, known: Secrets) -> tuple[Cluster, bool]:
-    """Gather everything once, or what is there at the first Ctrl-C; tell whether there was one.
-
-    The second one is as if this had never been: it ends the doctor.
-    """
+async def until_stopped(
+    work: Callable[[Request], Awaitable[T]], request: Request, *, stoppable: bool
+) -> tuple[T, bool]:
+    """Gather evidence, and tell whether Ctrl-C ended it early. A second Ctrl-C ends the doctor."""
+    if not stoppable:
+        return await work(request), False
     with _stop() as stop:
-        seen = await gather(replace(request, control=ProgressControl(stop=stop)), known)
-    return cluster_of(seen), stop.is_set()
+        found = await work(replace(request, control=ProgressControl(stop=stop)))
+    return found, stop.is_set()
 
 
 async def pause_or_stop(seconds: float) -> bool:
@@ -156,10 +169,25 @@ def cluster_of(seen: Snapshot) -> Cluster:
     cluster = assemble(seen.observations, seen.observed_at, Scope(seen.network, seen.credentials, seen.files))
     if seen.earlier is None:
         return cluster
-    before = assemble(
-        seen.earlier.observations, seen.earlier.observed_at, Scope(seen.network, seen.credentials, files=False)
+    observations = (*seen.earlier.observations, *_unchanging(seen.observations))
+    before = assemble(observations, seen.earlier.observed_at, Scope(seen.network, seen.credentials, seen.files))
+    return with_earlier(cluster, before)
+
+
+def with_earlier(cluster: Cluster, before: Cluster) -> Cluster:
+    """Return the cluster with an earlier sample."""
+    return replace(
+        cluster, earlier=Seen(replace(before, earlier=ONE_SAMPLE), "the server responses of an earlier sample")
     )
-    return replace(cluster, earlier=Seen(before, "the server responses of an earlier sample"))
+
+
+def _unchanging(observations: Iterable[Observation]) -> Iterator[Observation]:
+    """Yield what is read only once and holds for both samples. It gives nodes and accounts the same names in both."""
+    for each in observations:
+        if isinstance(each, NodeFiles):
+            yield replace(each, stream_directories=NOT_ASKED, store=NOT_ASKED)
+        elif isinstance(each, ResolverPack | RouteProbe | ServiceAnswer | UsedAccess):
+            yield each
 
 
 @contextmanager

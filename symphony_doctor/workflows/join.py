@@ -10,7 +10,6 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.join.configuration import PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled
@@ -40,6 +39,7 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.check_selection import load_checks
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join_checks import check_plan, check_stops
 
@@ -291,7 +291,7 @@ async def _diagnose(request: Request, known: Secrets, tell: Tell, *, is_whole: b
     # replicas that were left out do not come by themselves
     until = loop.time() + (_HEALTHY_WITHIN if is_whole else 0)
     while True:
-        report = diagnose(load_checks(()).checks, await observe(request, known))
+        report, _ = await diagnose_with_snapshot(request, load_checks(()).checks, known)
         found = [each for each in report.findings if each.severity >= Severity.ERROR]
         if not found or loop.time() > until:
             break

@@ -9,16 +9,20 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.api import Cluster, Finding, Kind, Subject, check
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.leadership import move_leaders
+from symphony_doctor.model.check import Check
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.report import Report
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.nats.credentials import creds_file
+from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Sample, ServerAnswers, Snapshot
 from symphony_doctor.sources.request import Request
-from symphony_doctor.testing import judge
-from symphony_doctor.workflows.diagnose import new_secrets
+from symphony_doctor.testing import installed_checks, judge
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 from symphony_doctor.workflows.gather import cluster_of, gather
 
 from .conftest import Doctor
@@ -54,6 +58,63 @@ def test_js012_absent_on_a_cluster_at_rest(lab: Lab, tmp_path: Path) -> None:
     assert next(each for each in once["checks"] if each["code"] == "JS012")["reason"].startswith(
         "only one sample was taken"
     )
+
+
+def watcher(samples: list[Cluster], *, lasts: bool, needs: Kind = Kind.JETSTREAM) -> Check:
+    """Return a check that records its samples. It has a finding in the first one, and in all if that ``lasts``."""
+
+    @check("XY001", name="watcher", severity=Severity.ERROR, needs=(needs,), must_last=True)
+    def watch(cluster: Cluster) -> Iterator[Finding]:
+        """Something looks wrong."""
+        samples.append(cluster)
+        if lasts or not isinstance(cluster.earlier, Seen):
+            yield Finding("Something looks wrong", "", Subject("cluster", "all"), (), (), ())
+
+    return watch
+
+
+def diagnose(lab: Lab, *checks: Check, samples: int = 1, is_gentle: bool = False) -> tuple[Report, Cluster]:
+    nodes = tuple(NodeDirectory(node.directory, f"given-{node.name}") for node in lab.nodes)
+    request = Request(
+        nodes,
+        credentials=creds_file(lab.system_credentials),
+        seconds=60,
+        samples=samples,
+        interval=0.1,
+        is_gentle=is_gentle,
+    )
+    return asyncio.run(diagnose_with_snapshot(request, checks, new_secrets()))
+
+
+def test_nothing_wrong_takes_one_sample(lab: Lab) -> None:
+    _, cluster = diagnose(lab, *installed_checks())
+    assert not isinstance(cluster.earlier, Seen)
+
+
+@pytest.mark.parametrize("lasts", [True, False])
+def test_a_finding_takes_a_second_sample_of_the_servers_alone(lab: Lab, *, lasts: bool) -> None:
+    samples: list[Cluster] = []
+    report, _ = diagnose(lab, watcher(samples, lasts=lasts), is_gentle=lasts)
+    assert (len(report.findings), report.is_healthy) == (int(lasts), not lasts)
+    first, second = (each.nodes[0] for each in samples[:2])
+    assert second.jetstream.get() is not first.jetstream.get()
+    assert second.store.get() is first.store.get()
+
+
+def test_a_finding_about_stores_reads_them_again(lab: Lab) -> None:
+    samples: list[Cluster] = []
+    diagnose(lab, watcher(samples, lasts=False, needs=Kind.STORE))
+    first, second = (each.nodes[0] for each in samples)
+    assert second.store.get() is not first.store.get()
+
+
+def test_samples_that_were_asked_for_have_the_same_names_and_need_no_third(lab: Lab) -> None:
+    samples: list[Cluster] = []
+    report, cluster = diagnose(lab, watcher(samples, lasts=True), samples=2)
+    assert (len(report.findings), len(samples)) == (1, 2)
+    earlier = cluster.earlier.get()
+    assert [node.name for node in earlier.nodes] == [node.name for node in cluster.nodes]
+    assert [each.name for each in earlier.accounts] == [each.name for each in cluster.accounts]
 
 
 def test_js012_fault_leaders_move(lab: Lab) -> None:

@@ -215,11 +215,11 @@ def test_a_node_is_controlled_by_its_own_service(tmp_path: Path, services: dict[
 def test_a_healthy_cluster_is_diagnosed_once(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     reports = []
 
-    async def observe(*_: object) -> Cluster:
+    def cluster_of(_: object) -> Cluster:
         reports.append(1)
         return healthy(3)
 
-    monkeypatch.setattr("symphony_doctor.workflows.diagnose.observe", observe)
+    monkeypatch.setattr("symphony_doctor.workflows.diagnose.cluster_of", cluster_of)
     setting = RepairSetting(Request(), (), Secrets(bytes(16)))
     options = RepairOptions(yes=True, restart=True, journal=tmp_path)
     report, has_failed = asyncio.run(diagnose_and_repair(setting, options, (), (), 0.0, lambda _: None))

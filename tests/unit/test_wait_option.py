@@ -20,14 +20,15 @@ def test_it_ends_when_the_cluster_is_healthy_or_the_time_is_over(healthy_from: f
         assert len(pauses) < 100
         return False
 
+    async def diagnose_once(*_: object, **__: object) -> tuple[SimpleNamespace, None]:
+        return SimpleNamespace(is_healthy=sum(pauses) >= healthy_from, is_interrupted=False), None
+
     with mock.patch.multiple(
         diagnose,
         _PAUSE=1.0,
         time=SimpleNamespace(monotonic=lambda: sum(pauses), process_time=lambda: 0.0),
         pause_or_stop=pause,
-        observe_or_stop=mock.AsyncMock(return_value=(None, False)),
-        judge=lambda *_, **__: SimpleNamespace(is_healthy=sum(pauses) >= healthy_from),
-        replace=lambda report, **_: report,
+        _diagnose_once=diagnose_once,
         tell_waiting=mock.Mock(),
     ):
         asyncio.run(diagnose.diagnose_with_snapshot(mock.Mock(), (), mock.Mock(), wait=4.5, stoppable=True))
