@@ -288,6 +288,21 @@ class StreamListing(Struct, frozen=True):
     unanswered: tuple[str, ...] = ()
 
 
+class Delivery(Struct, frozen=True, gc=False):
+    """Which messages a consumer selects, and how far it has delivered them.
+
+    ``sequence`` is the last stream sequence that it delivered or skipped. ``redelivered`` is the number of messages
+    that were delivered again and are not acknowledged, including those that used up ``max_deliver`` (0 for no limit).
+    ``filters`` is empty if it selects all subjects. ``policy`` is its deliver policy, such as ``all`` or ``new``.
+    """
+
+    sequence: int
+    redelivered: int = 0
+    max_deliver: int = 0
+    filters: tuple[str, ...] = ()
+    policy: str = "all"
+
+
 class Consumer(Struct, frozen=True, gc=False):
     """A consumer as its leader reports it (JSZ). Times in Unix seconds; ``active_at`` is its creation or last message.
 
@@ -321,6 +336,21 @@ class Consumer(Struct, frozen=True, gc=False):
     """as configured; 0 for as many as its stream has"""
     followers: tuple[str, ...] = ()
     """the other servers with a replica, by name or else by peer id"""
+    delivery: Delivery | None = None
+    """``None`` if unknown, as in older bundles"""
+
+
+class Responder(Struct, frozen=True, gc=False):
+    """A subscription on which a client responds to requests (CONNZ). ``client`` is the name of its connection.
+
+    ``is_declared`` is true for a service of the NATS service API or of Symphony. Otherwise only the traffic of the
+    connection indicates that it responds.
+    """
+
+    account: str
+    subject: str
+    client: str
+    is_declared: bool
 
 
 class MetaSnapshot(Struct, frozen=True):
@@ -366,7 +396,8 @@ class JetStream(Struct, frozen=True):
     ``unresolved`` are the JWTs that the server uses for accounts with streams, and that no resolver has any more.
     ``api_level`` determines which streams the server can load; it is 0 before 2.11. ``consumers`` are those that the
     server leads. ``consumers_lacking`` is the reason why some of them are unknown. ``api`` is ``None`` if unknown.
-    ``account_api`` has only the accounts with refused requests.
+    ``account_api`` has only the accounts with refused requests. ``responders`` are the services among the server's
+    clients, whose subjects a stream must not acknowledge.
     """
 
     enabled: bool
@@ -386,6 +417,7 @@ class JetStream(Struct, frozen=True):
     consumers_lacking: Missing | None = None
     api: ApiRequests | None = None
     account_api: tuple[ApiRequests, ...] = ()
+    responders: Evidence[tuple[Responder, ...]] = NOT_ASKED
 
 
 def reported_accounts(jetstream: Evidence[JetStream]) -> frozenset[str] | None:

@@ -188,6 +188,7 @@ def _node(at: int, names: list[str], streams: list[StreamState]) -> Node:
                 meta=meta if others else None,
                 accounts=(SYMPHONY, USER),
                 streams=tuple(held),
+                responders=Seen((), "CONNZ"),
             ),
             "JSZ",
         ),

@@ -15,6 +15,7 @@ from msgspec.structs import astuple, replace
 from symphony_doctor.model.jetstream import (
     ApiRequests,
     Consumer,
+    Delivery,
     JetStream,
     MetaSnapshot,
     MetaView,
@@ -184,6 +185,10 @@ class _ConsumerConfig(msgspec.Struct):
     inactive_threshold: Whole = 0
     mem_storage: bool = False
     num_replicas: Whole = 0
+    max_deliver: Whole = 0
+    deliver_policy: str = "all"
+    filter_subject: str = ""
+    filter_subjects: tuple[str, ...] | None = ()
 
 
 class _ConsumerDetail(msgspec.Struct):
@@ -195,6 +200,7 @@ class _ConsumerDetail(msgspec.Struct):
     ack_floor: _Position = msgspec.field(default_factory=_Position)
     num_ack_pending: int = 0
     num_pending: int = 0
+    num_redelivered: int = 0
     num_waiting: int = 0
     push_bound: bool = False
     paused: bool = False
@@ -250,6 +256,18 @@ def _consumer(account: str, stream: str, each: _ConsumerDetail, group: _StreamCl
         is_in_memory=each.config.mem_storage,
         num_replicas=counted(each.config.num_replicas),
         followers=tuple(replica.label for replica in _replicas(group.replicas)),
+        delivery=_delivery(each),
+    )
+
+
+def _delivery(consumer: _ConsumerDetail) -> Delivery:
+    config = consumer.config
+    return Delivery(
+        sequence=counted(consumer.delivered.stream_seq),
+        redelivered=counted(consumer.num_redelivered),
+        max_deliver=counted(config.max_deliver),
+        filters=tuple(map(intern, filter(None, (config.filter_subject, *(config.filter_subjects or ()))))),
+        policy=intern(config.deliver_policy),
     )
 
 

@@ -31,8 +31,8 @@ from symphony_doctor.sources.task_group import TaskGroup
 A = TypeVar("A")
 V = TypeVar("V")
 
-_PARAMETERS: Final = {"consumer": "consumers", "account": "acc"}
-_VALUES: Final = {("state", 1): "closed"}
+_PARAMETERS: Final = {"consumer": "consumers", "account": "acc", "subscriptions_detail": "subs"}
+_VALUES: Final = {("state", 1): "closed", ("subscriptions_detail", True): "detail"}
 """Options that have another name or value in a URL than in a request of the system account (monitor.go)."""
 
 

@@ -1,0 +1,83 @@
+"""The subscriptions on which the clients of a server respond to requests.
+
+CONNZ has them with the traffic of their connection. SUBSZ has no traffic, and also lists the many subscriptions that
+the server makes for each stream and consumer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final
+
+import msgspec
+
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.jetstream import Responder
+from symphony_doctor.sources.nats.connection import OWN_NAME
+from symphony_doctor.sources.nats.monitoring import Whole
+
+MOST_CLIENTS: Final = 500
+"""Connections that are read: each comes with the JWT of its client."""
+
+MOST_SUBSCRIPTIONS: Final = 20_000
+
+_DISCOVERY: Final = "$SRV."
+"""A service of the NATS service API subscribes to subjects with this prefix."""
+
+_OF_SYMPHONY: Final = ("cirata.extensions.", "cirata.services.")
+_INBOX: Final = "_INBOX"
+
+
+class _Subscription(msgspec.Struct):
+    subject: str = ""
+    qgroup: str = ""
+    msgs: Whole = 0
+
+
+class _Client(msgspec.Struct):
+    name: str = ""
+    account: str = ""
+    in_msgs: Whole = 0
+    subscriptions: Whole = 0
+    subscriptions_list_detail: tuple[_Subscription, ...] | None = ()
+
+
+class Clients(msgspec.Struct):
+    """CONNZ of open connections."""
+
+    total: Whole = 0
+    connections: tuple[_Client, ...] | None = ()
+
+
+async def read(ask: Callable[..., Awaitable[Evidence[Clients]]]) -> Evidence[tuple[Responder, ...]]:
+    """Return the responders. ``ask`` sends CONNZ with some options. Of many clients, the busiest ones are read."""
+    largest = await ask(sort="subs", limit=1)
+    if isinstance(largest, Missing):
+        return largest
+    total, first = largest.value.total, next(iter(largest.value.connections or ()), _Client())
+    if first.subscriptions <= 0 or (total == 1 and first.name == OWN_NAME):
+        return Seen((), "CONNZ")
+    limit = min(MOST_CLIENTS, MOST_SUBSCRIPTIONS // first.subscriptions)
+    if not limit:
+        return Missing.of(Reason.NOT_READ, "CONNZ", f"has a client with more than {MOST_SUBSCRIPTIONS:,} subscriptions")
+    found = await ask(sort="msgs_to", limit=limit, auth=True, subscriptions_detail=True)
+    if isinstance(found, Missing):
+        return found
+    every = dict.fromkeys(each for client in found.value.connections or () for each in _responders(client))
+    part = f"the subscriptions of the {limit:,} busiest of {total:,} clients were read"
+    return Seen(tuple(every), "CONNZ", Missing.of(Reason.PARTLY_READ, "CONNZ", part) if total > limit else None)
+
+
+def _responders(client: _Client) -> Iterator[Responder]:
+    subscriptions = client.subscriptions_list_detail or ()
+    has_discovery = any(each.subject.startswith(_DISCOVERY) for each in subscriptions)
+    # a client with an inbox publishes requests, so its messages need not be responses
+    has_inbox = any(each.subject.startswith(_INBOX) for each in subscriptions)
+    for each in subscriptions:
+        if each.subject.startswith(("$", _INBOX)):
+            continue
+        is_declared = bool(each.qgroup) and (has_discovery or each.subject.startswith(_OF_SYMPHONY))
+        # the last request may still be in progress
+        is_responding = each.msgs > 0 and client.in_msgs >= max(1, 0.9 * (each.msgs - 1))
+        if is_declared or (is_responding and (each.qgroup or not has_inbox)):
+            yield Responder(client.account or "$G", each.subject, client.name, is_declared)
