@@ -175,13 +175,17 @@ def check(
     compares: bool = False,
     repairs_start: bool = False,
     must_last: bool = False,
+    is_fallback: bool = False,
+    symptom: str = "",
 ) -> Callable[[RuleFunction], Check]:
     """Turn a function into a ``Check``. Nothing is registered: the loader finds the checks of a module.
 
     Set ``transient`` if the findings are normal for some minutes while a cluster starts. ``protects_data`` lists its
     findings before all others. A check that ``compares`` nodes cannot pass on only some of them. With
     ``repairs_start``, its remedies may restart a node whose configuration or certificate is wrong. With
-    ``must_last``, a finding makes the doctor take a second sample, and counts only if that shows it too. Raises
+    ``must_last``, a finding makes the doctor take a second sample, and counts only if that shows it too. With
+    ``is_fallback``, a finding is dropped if another one explains it, or is about the same stream or account. With a
+    ``symptom`` such as ``streams have no leader``, reports show three or more unexplained findings as one. Raises
     ``ValueError`` for invalid metadata, which the doctor reports as a broken plugin.
     """
 
@@ -202,6 +206,8 @@ def check(
             compares=compares,
             repairs_start=repairs_start,
             must_last=must_last,
+            is_fallback=is_fallback,
+            symptom=symptom,
         )
 
     return decorate

@@ -41,6 +41,7 @@ from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM
     name="stream-leaderless",
     severity=Severity.CRITICAL,
     transient=True,
+    symptom="streams have no leader",
     needs=(Kind.JETSTREAM,),
     explained_by=(
         Because("QU001", Same.CLUSTER),

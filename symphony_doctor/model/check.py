@@ -77,6 +77,10 @@ class Check(Struct, frozen=True):
     """its remedies remove what keeps a node from starting or rejoining, so the gate lets them restart it"""
     must_last: bool = False
     """a busy healthy cluster shows its findings for a moment, so they count only if a second sample shows them too"""
+    is_fallback: bool = False
+    """it reports only what no other finding explains: the engine drops the rest"""
+    symptom: str = ""
+    """what several of its findings state together, after their number: ``streams have no leader``"""
 
     def __post_init__(self) -> None:
         """Validate every field that the engine and the reports rely on."""
@@ -118,6 +122,8 @@ def _fault(check: Check) -> str | None:
         ("compares", (check.compares,), bool),
         ("repairs_start", (check.repairs_start,), bool),
         ("must_last", (check.must_last,), bool),
+        ("is_fallback", (check.is_fallback,), bool),
+        ("symptom", (check.symptom,), str),
         ("protects_data", (check.protects_data,), bool),
     )
     for what, values, expected in typed:
