@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.secrets.find import mask
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.jetstream import Consumer, JetStream, MetaGroup
+from symphony_doctor.model.jetstream import Consumer, JetStream, MetaGroup, Responder
 from symphony_doctor.model.server import Health, LostClient, Route, Server
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.partial_read import partly
-from symphony_doctor.sources.nats import jsz
+from symphony_doctor.sources.nats import jsz, responders
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.sources.nats.session import KnownConfigs
@@ -96,14 +96,17 @@ async def ask(
         tell(ServerAnswers("", server=found[0], routes=found[1]))
         return found
 
-    (server, routes), meta_group, health, clients, jetstream = await asyncio.gather(
+    (server, routes), meta_group, health, clients, services, jetstream = await asyncio.gather(
         itself(),
         _meta_group(way, server_id, deadline),
         _health(way, server_id, reading.pacer, deadline),
         _lost_clients(way, server_id, reading, deadline),
+        _responders(way, server_id, reading.pacer, deadline),
         # last, as a server answers one question after the other, and this is the long one
         _current_jetstream(way, server_id, reading, deadline, who or f"server {server_id[:8]}"),
     )
+    if isinstance(jetstream, Seen):
+        jetstream = replace(jetstream, value=replace(jetstream.value, responders=services))
     return ServerAnswers(
         "",
         server=server,
@@ -135,6 +138,13 @@ async def _lost_clients(
     options: dict[str, bool | int | str] = {"state": _CLOSED, "sort": "stop", "limit": MOST_CLOSED}
     async with reading.pacer.round("CONNZ"):
         return await way.ask(server_id, "CONNZ", answers.Connz, understand, deadline, is_recorded=False, **options)
+
+
+async def _responders(way: Way, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[tuple[Responder, ...]]:
+    async with pacer.round("CONNZ"):
+        return await responders.read(
+            partial(way.ask, server_id, "CONNZ", responders.Clients, _itself, deadline, is_recorded=False)
+        )
 
 
 _Raftz = dict[str, dict[str, answers.RaftGroup]]
