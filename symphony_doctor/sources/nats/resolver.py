@@ -23,6 +23,10 @@ T = TypeVar("T")
 UNRESOLVED = 16
 """Accounts without a JWT in any resolver that a server is asked about."""
 
+_SHORTEST_WAIT = 1.0
+_WAIT_SHARE = 0.2
+"""The share of the timeout for which one broadcast waits, if that is longer than ``_SHORTEST_WAIT`` seconds."""
+
 
 class _Held(msgspec.Struct):
     server: answers.Identified
@@ -160,7 +164,8 @@ async def _broadcast(
         return wanted <= found.keys()
 
     # a server behind a cut route is silent here, and is asked by its own connection afterwards
-    await connection.gather(subject, enough, Deadline.after(min(1.0, deadline.remaining)))
+    wait = max(_SHORTEST_WAIT, deadline.seconds * _WAIT_SHARE)
+    await connection.gather(subject, enough, Deadline.after(min(wait, deadline.remaining)))
     return found
 
 
