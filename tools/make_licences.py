@@ -38,7 +38,7 @@ def pinned() -> tuple[str, ...]:
     return tuple(name for name, marker in _PIN.findall(text) if not marker or Marker(marker).evaluate())
 
 
-def needed(name: str = "symphony-doctor", extras: frozenset[str] = frozenset({"lab"})) -> frozenset[str]:
+def needed(name: str = "symphony-doctor", extras: frozenset[str] = frozenset({"fast", "lab"})) -> frozenset[str]:
     """Return what a package needs to run, and what that needs in turn."""
     found: set[str] = set()
     waiting = [(name, extras)]
@@ -78,7 +78,7 @@ def page() -> str:
     """Return the page."""
     to_run = needed()
     tables = (
-        ("To run, `lab` and `demo` included", [name for name in pinned() if name in to_run]),
+        ("To run, with the extras `fast` and `lab`", [name for name in pinned() if name in to_run]),
         ("To build, test, lint and document", [name for name in pinned() if name not in to_run]),
     )
     parts = [_HEAD]
