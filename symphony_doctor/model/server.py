@@ -52,6 +52,15 @@ class Listener(Struct, frozen=True):
     not_after: float | None
 
 
+class RaftLog(Struct, frozen=True):
+    """The entries of a Raft group that no snapshot has replaced yet, on one server (RAFTZ)."""
+
+    account: str
+    group: str
+    entries: int
+    stored_bytes: int
+
+
 class Server(Struct, frozen=True):
     """VARZ: identity, addresses and times of one server. Times are Unix seconds.
 
@@ -92,6 +101,14 @@ class Server(Struct, frozen=True):
     tags: tuple[str, ...] | None = None
     """``server_tags`` in lower case; ``None`` in bundles of earlier releases"""
     unique_tag: str = ""
+    route_pool_size: int | None = None
+    """``cluster.pool_size`` in effect, negative without a pool; ``None`` if unknown"""
+    gateways: tuple[str, ...] | None = None
+    """the other clusters that its gateway port knows; ``None`` without a gateway port, or if unknown"""
+    deleted_accounts: tuple[Token, ...] | None = None
+    """JWTs of accounts that it has deleted since its start, of those that other servers have; ``None`` if unknown"""
+    raft_logs: tuple[RaftLog, ...] | None = None
+    """the largest logs in the accounts that have written the most; ``None`` if unknown"""
 
     def listener(self, port: Port) -> Listener | None:
         """Return the listener of that port; ``None`` if the server has none."""
@@ -171,6 +188,22 @@ class MemoryUse(Struct, frozen=True):
         return 100 * self.used / self.limit if self.limit else 0.0
 
 
+class RouteConnection(Struct, frozen=True):
+    """One connection of a route. ``host`` is the address of its other end, and ``age`` is in seconds.
+
+    ``round_trip`` is in seconds, 0 before the first ping; a server measures it every 30 seconds. ``pending_bytes`` wait
+    in the server. ``sent_bytes`` and ``sent_messages`` count all payloads since the start, the pending ones included.
+    """
+
+    number: int
+    host: str
+    age: float
+    round_trip: float = 0.0
+    pending_bytes: int = 0
+    sent_bytes: int = 0
+    sent_messages: int = 0
+
+
 class Route(Struct, frozen=True):
     """The connections of one server to one other (ROUTEZ), grouped by the remote's name.
 
@@ -182,6 +215,8 @@ class Route(Struct, frozen=True):
     connections: int
     accounts: tuple[str, ...]
     configured: bool
+    details: tuple[RouteConnection, ...] = ()
+    """each of the connections; empty in bundles of earlier releases"""
 
 
 class ForeignServer(Struct, frozen=True):

@@ -25,6 +25,7 @@ from symphony_doctor.sources.nats.resolver import (
     account_connections,
     answering,
     claims_in_use,
+    deleted_claims,
     fetch_pack,
     resolver_accounts,
 )
@@ -121,6 +122,7 @@ class _Inquiry:
         holders, clients = holders | more_holders, clients | more_clients
         self._asked = {key: each.with_clients(clients.get(key)) for key, each in self._asked.items()}
         await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, holders), lambda _: None)
+        await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, holders), lambda _: None)
         if self._pack is None:
             why = next((each.connection for each in reached if isinstance(each.connection, Missing)), None)
             pack = ResolverPack(why or Missing.of(Reason.NOT_GIVEN, detail="server that responds"))
@@ -141,7 +143,7 @@ class _Inquiry:
 
     async def _add_unresolved(self, holders: dict[str, Evidence[frozenset[str]]]) -> None:
         """Add the JWTs in use of accounts that have streams, and that no resolver has."""
-        if not holders or not answering(self._asked) <= holders.keys():
+        if not holders or not all(isinstance(holders.get(each), Seen) for each in answering(self._asked)):
             return
         resolved = frozenset[str]().union(*(each.value for each in holders.values() if isinstance(each, Seen)))
         deadline, requested = Deadline.after(1.0), set[str]()
@@ -156,6 +158,31 @@ class _Inquiry:
             requested |= {each.subject for each in tokens}
             changed = replace(answered.jetstream, value=replace(jetstream, unresolved=tokens))
             self._asked[server_id] = replace(answered, jetstream=changed)
+
+    async def _add_deleted(self, holders: dict[str, Evidence[frozenset[str]]]) -> None:
+        """Add the accounts that a server has deleted, of those whose JWT or replicas it lacks and others have."""
+        held = {key: each.value for key, each in holders.items() if isinstance(each, Seen)}
+        resolved = frozenset[str]().union(*held.values())
+        streams = {
+            key: each.jetstream.value.streams
+            for key, each in self._asked.items()
+            if isinstance(each.jetstream, Seen) and each.jetstream.lacking is None
+        }
+        everywhere = {
+            each.account for found in streams.values() for each in found if each.config.num_replicas >= len(streams)
+        }
+        deadline = Deadline.after(1.0)
+        for server_id, answered in self._asked.items():
+            if server_id not in held or isinstance(answered.server, Missing):
+                continue
+            lacking = resolved - held[server_id]
+            if server_id in streams:
+                lacking |= resolved & everywhere - {each.account for each in streams[server_id]}
+            server = answered.server.value
+            way = next((each for each in self._connections if each.server_id == server_id), self._connections[0])
+            tokens = await deleted_claims(way, server, lacking, self._reading, deadline)
+            changed = replace(answered.server, value=replace(server, deleted_accounts=tokens))
+            self._asked[server_id] = replace(answered, server=changed)
 
     def _completed(self, reached: _Reached) -> _Reached:
         """Return it with all that its server was asked since."""

@@ -10,13 +10,14 @@ from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 import msgspec
 
 from symphony_doctor.formats.nats.permissions import Permissions
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.model.jetstream import (
     MetaGroup,
     MetaPeer,
 )
-from symphony_doctor.model.server import Health, Listener, LostClient, Route, Server
+from symphony_doctor.model.server import Health, Listener, LostClient, RaftLog, Route, RouteConnection, Server
 
 T = TypeVar("T")
 
@@ -27,6 +28,9 @@ Whole: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 """A number of 64 bits: JSON may have others, which no report could be written with."""
 
 _MOST = 2**64 - 1
+
+_DURATION = lazy_pattern(r"(?:(\d{1,9})h)?(?:(\d{1,2})m(?!s))?(\d{1,3}(?:\.\d{1,9})?)(s|ms|µs|ns)")
+_SECONDS = {"s": 1.0, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
 
 
 def counted(number: int) -> int:
@@ -71,6 +75,16 @@ class _VarzCluster(msgspec.Struct):
     urls: tuple[str, ...] = ()
     tls_required: bool = False
     tls_cert_not_after: Time | None = None
+    pool_size: Whole | None = None
+
+
+class _VarzRemoteGateway(msgspec.Struct):
+    name: str = ""
+
+
+class _VarzGateway(msgspec.Struct):
+    name: str = ""
+    gateways: tuple[_VarzRemoteGateway, ...] | None = ()
 
 
 class _VarzWebSocket(msgspec.Struct):
@@ -110,6 +124,7 @@ class Varz(msgspec.Struct):
     host: str = ""
     port: Whole = 0
     cluster: _VarzCluster = msgspec.field(default_factory=_VarzCluster)
+    gateway: _VarzGateway = msgspec.field(default_factory=_VarzGateway)
     jetstream: _VarzJetStream | None = None
     trusted_operators_jwt: tuple[str, ...] = ()
     trusted_operators_claim: tuple[dict[str, Any], ...] = ()
@@ -137,12 +152,20 @@ class _RoutezRoute(msgspec.Struct):
     remote_name: str = ""
     is_configured: bool = False
     account: str = ""
+    rid: Whole = 0
+    ip: str = ""
+    start: Time | None = None
+    rtt: str = ""
+    pending_size: Whole = 0
+    out_bytes: Whole = 0
+    out_msgs: Whole = 0
 
 
 class Routez(msgspec.Struct):
     """ROUTEZ: one entry a connection."""
 
     routes: tuple[_RoutezRoute, ...] | None = ()
+    now: Time | None = None
 
 
 class _Problem(msgspec.Struct):
@@ -173,6 +196,17 @@ class Connz(msgspec.Struct):
 
 class _RaftPeer(msgspec.Struct):
     name: str = ""
+
+
+class _RaftWal(msgspec.Struct):
+    messages: int = 0
+    stored_bytes: int = msgspec.field(default=0, name="bytes")
+
+
+class RaftGroupLog(msgspec.Struct):
+    """The log of one group of RAFTZ."""
+
+    wal: _RaftWal = msgspec.field(default_factory=_RaftWal)
 
 
 class RaftGroup(msgspec.Struct):
@@ -222,7 +256,14 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         settings=tuple(_settings(varz)),
         tags=tuple(tag.lower() for tag in varz.tags or ()),
         unique_tag=str((varz.jetstream.config or {}).get("unique_tag") or "") if varz.jetstream else "",
+        route_pool_size=varz.cluster.pool_size,
+        gateways=_gateways(varz.gateway),
     )
+
+
+def _gateways(gateway: _VarzGateway) -> tuple[str, ...] | None:
+    names = {each.name for each in gateway.gateways or ()} - {gateway.name}
+    return tuple(sorted(names)) if gateway.name else None
 
 
 def _settings(varz: Varz) -> Iterator[tuple[str, str]]:
@@ -257,8 +298,32 @@ def routes(routez: Routez) -> tuple[Route, ...]:
             connections=len(found),
             accounts=tuple(sorted({route.account for route in found if route.account})),
             configured=any(route.is_configured for route in found),
+            details=tuple(_connections(found, routez.now)),
         )
         for (name, identifier), found in sorted(by_remote.items())
+    )
+
+
+def _connections(found: list[_RoutezRoute], now: datetime | None) -> Iterator[RouteConnection]:
+    for each in sorted(found, key=lambda each: each.rid):
+        if now is not None and each.start is not None:
+            age = (now - each.start).total_seconds()
+            traffic = each.pending_size, each.out_bytes, each.out_msgs
+            yield RouteConnection(each.rid, each.ip, age, _seconds(each.rtt), *traffic)
+
+
+def _seconds(duration: str) -> float:
+    """Return the seconds of a duration as Go prints it, such as ``1m2.5s``; 0 for any other text."""
+    found = _DURATION.fullmatch(duration)
+    return 3600 * int(found[1] or 0) + 60 * int(found[2] or 0) + float(found[3]) * _SECONDS[found[4]] if found else 0.0
+
+
+def raft_logs(raftz: dict[str, dict[str, RaftGroupLog]] | None) -> tuple[RaftLog, ...]:
+    """Return the logs of all groups in RAFTZ."""
+    return tuple(
+        RaftLog(account, name, counted(group.wal.messages), counted(group.wal.stored_bytes))
+        for account, groups in (raftz or {}).items()
+        for name, group in groups.items()
     )
 
 

@@ -1,6 +1,8 @@
 """Queries to the account resolvers of a cluster: their accounts and JWTs."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+import math
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from functools import reduce
 from hashlib import sha256
 from operator import xor
@@ -11,6 +13,7 @@ import msgspec
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.server import Server
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import Connection
@@ -21,7 +24,10 @@ from symphony_doctor.sources.reading import Reading
 T = TypeVar("T")
 
 UNRESOLVED = 16
-"""Accounts without a JWT in any resolver that a server is asked about."""
+"""Accounts that a server is asked about one by one."""
+
+_EXPIRING = 60.0
+"""Seconds before its expiry from which a JWT may count as expired on a server."""
 
 _SHORTEST_WAIT = 1.0
 _WAIT_SHARE = 0.2
@@ -56,6 +62,7 @@ class _Statistics(msgspec.Struct):
 
 class _AccountDetail(msgspec.Struct):
     jwt: str = ""
+    expired: bool = False
 
 
 class _Accountz(msgspec.Struct):
@@ -75,7 +82,13 @@ async def resolver_accounts(
         return held.server.id, frozenset(held.data or ())
 
     found = await _ask_all("$SYS.REQ.CLAIMS.LIST", read, connections, asked, seconds, known)
-    return {key: Seen(accounts, "CLAIMS.LIST") for key, accounts in found.items()}
+    return {key: Seen(held, "CLAIMS.LIST") if held else _empty("CLAIMS.LIST") for key, held in found.items()}
+
+
+def _empty(request: str) -> Missing:
+    """Return why an empty response proves nothing: a resolver ignores errors when it lists its directory."""
+    detail = "no account, not even the system account: the server cannot read its resolver directory, or it is empty"
+    return Missing.of(Reason.UNEXPECTED_RESPONSE, request, detail)
 
 
 async def account_connections(
@@ -102,15 +115,30 @@ async def claims_in_use(
     connection: Connection, server_id: str, accounts: Iterable[str], reading: Reading, deadline: Deadline
 ) -> tuple[Token, ...]:
     """Ask a server for the JWTs that it uses for accounts: it keeps them after the resolvers have removed them."""
-    found = []
+    return tuple([token async for token, _ in _loaded(connection, server_id, accounts, reading, deadline)])
+
+
+async def deleted_claims(
+    connection: Connection, server: Server, accounts: Iterable[str], reading: Reading, deadline: Deadline
+) -> tuple[Token, ...]:
+    """Ask a server which of some accounts it has deleted: it reports them as expired, although their JWTs are not."""
+    now = time.time() + server.clock_offset + _EXPIRING
+    loaded = _loaded(connection, server.server_id, accounts, reading, deadline)
+    return tuple([token async for token, expired in loaded if expired and (token.expires_at or math.inf) > now])
+
+
+async def _loaded(
+    connection: Connection, server_id: str, accounts: Iterable[str], reading: Reading, deadline: Deadline
+) -> AsyncIterator[tuple[Token, bool]]:
+    """Yield the JWT of each account that a server has loaded, and whether the server treats it as expired."""
     for account in sorted(accounts)[:UNRESOLVED]:
         response = await connection.ask(
             server_id, "ACCOUNTZ", _Accountz, lambda answer: answer.account_detail, deadline, account=account
         )
-        token = reading.token(response.value.jwt) if isinstance(response, Seen) and response.value is not None else None
-        if isinstance(token, Token) and token.subject == account:
-            found.append(token)
-    return tuple(found)
+        if isinstance(response, Seen) and response.value is not None:
+            token = reading.token(response.value.jwt)
+            if isinstance(token, Token) and token.subject == account:
+                yield token, response.value.expired
 
 
 async def _ask_all(
@@ -190,6 +218,8 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
         )
     if known is not None and len(replies) == 1:
         return ResolverPack(Seen(known.tokens, "CLAIMS.PACK"))
+    if len(replies) == 1:
+        return ResolverPack(_empty("CLAIMS.PACK"))
     found = (reading.token(reply.decode("ascii", "replace").partition("|")[2]) for reply in replies[:-1])
     tokens = tuple(each for each in found if isinstance(each, Token))
     if session is not None:

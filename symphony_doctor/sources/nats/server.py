@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.secrets.find import mask
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, JetStream, MetaGroup, Responder
-from symphony_doctor.model.server import Health, LostClient, Route, Server
+from symphony_doctor.model.server import Health, LostClient, RaftLog, Route, Server
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.partial_read import partly
 from symphony_doctor.sources.nats import jsz, responders
@@ -39,11 +39,18 @@ MOST_CONSUMERS = 10_000
 MOST_CLOSED = 100
 """Connections that were closed last, of the 10,000 that a server remembers: each comes with the JWT of its client."""
 
+MOST_LOGS = 4
+"""Accounts whose Raft groups a server is asked about, and logs that are kept of them."""
+
+MUCH_WRITTEN = 32 * 2**20
+"""Bytes that the streams of an account must have received before the size of their Raft logs matters."""
+
 _Selection = dict[str, Any]
 """The options of JSZ that choose the accounts of one page."""
 
 _ALL = 2**31 - 1
 _CLOSED = 1
+_USUAL_MESSAGE = 1024
 _MOST_HEALTH_CHECKS = 3
 _APPLIES_WITHIN = 2.0
 """Seconds within which a server applies at least one change to streams, of those that it knows."""
@@ -107,6 +114,9 @@ async def ask(
     )
     if isinstance(jetstream, Seen):
         jetstream = replace(jetstream, value=replace(jetstream.value, responders=services))
+    if isinstance(server, Seen) and isinstance(jetstream, Seen):
+        logs = await _raft_logs(way, server_id, jetstream.value, reading.pacer, deadline)
+        server = replace(server, value=replace(server.value, raft_logs=logs))
     return ServerAnswers(
         "",
         server=server,
@@ -148,6 +158,7 @@ async def _responders(way: Way, server_id: str, pacer: Pacer, deadline: Deadline
 
 
 _Raftz = dict[str, dict[str, answers.RaftGroup]]
+_RaftzLogs = dict[str, dict[str, answers.RaftGroupLog]]
 
 
 async def _raft_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[answers.RaftGroup | None]:
@@ -177,6 +188,30 @@ async def _meta_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[
             continue
         stuck = group.committed - group.applied if is_stuck else 0
         return Seen(replace(answers.meta_group(group), stuck_changes=stuck), found.where)
+
+
+async def _raft_logs(
+    way: Way, server_id: str, jetstream: JetStream, pacer: Pacer, deadline: Deadline
+) -> tuple[RaftLog, ...] | None:
+    """Return the largest Raft logs. RAFTZ covers one account at a time, so only the busiest are requested."""
+    written = Counter[str]()
+    for stream in jetstream.streams:
+        if stream.config.num_replicas > 1:
+            # an empty work queue does not show the size of its messages
+            size = stream.stored_bytes // stream.messages if stream.messages else _USUAL_MESSAGE
+            written[stream.account] += stream.last_sequence * size
+    logs: list[RaftLog] = []
+    for number, (account, size) in enumerate(written.most_common(MOST_LOGS)):
+        if size < MUCH_WRITTEN:
+            break
+        async with pacer.round(("RAFTZ", number)):
+            found = await way.ask(
+                server_id, "RAFTZ", _RaftzLogs, answers.raft_logs, deadline, is_recorded=False, account=account
+            )
+        if isinstance(found, Missing):
+            return None
+        logs += found.value
+    return tuple(sorted(logs, key=lambda each: (-each.stored_bytes, each.group))[:MOST_LOGS])
 
 
 async def _current_jetstream(

@@ -74,7 +74,10 @@ class ResolverDirectory(PartialRead):
                 self._names = names
                 return
             self._names = replace(names, value=tuple(name for name in names.value if name.endswith(".jwt")))
-            self.deleted = self._read_deleted([name for name in names.value if name.endswith(_DELETED)])
+            present = frozenset(self._names.value)
+            deleted = (name for name in names.value if name.endswith(_DELETED))
+            # an account that is back must be among those that are read
+            self.deleted = self._read_deleted(sorted(deleted, key=lambda name: name.rpartition(".")[0] not in present))
         known = self._found
         wanted = [
             name
