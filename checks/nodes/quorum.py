@@ -71,7 +71,7 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     down = _down(values)
     quorum = quorum_of(cluster)
-    up = len(quorum.members - {*down})
+    up = quorum.votes(quorum.members - {*down})
     if down and up < quorum.needed:
         counted = "nodes" if quorum.size == cluster.size else "peers"
         removed = [peer.name for peer in quorum.removed]
@@ -88,7 +88,7 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
             down,
             f"Quorum is lost: {up} of {quorum.size} {counted} {verb(up, 'is', 'are')} up, {quorum.needed} are needed",
             f"{_state(cluster, down)}.{still} Writes are refused.",
-            *((_without_quorum(cluster, up),) if up else ()),
+            *((_without_quorum(cluster, up),) if up and not quorum.remote else ()),
         )
 
 
@@ -129,7 +129,7 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     down = _down(values)
     quorum = quorum_of(cluster)
-    if down and not gaps and len(quorum.members - {*down}) == quorum.needed:
+    if down and not gaps and quorum.votes(quorum.members - {*down}) == quorum.needed:
         counted = "nodes" if quorum.size == cluster.size else "peers"
         yield _finding(
             cluster,
@@ -167,7 +167,7 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     down = _down(values)
     quorum = quorum_of(cluster)
-    up = len(quorum.members - {*down})
+    up = quorum.votes(quorum.members - {*down})
     if down and (up > quorum.needed or (gaps and up == quorum.needed)):
         unknown = f", the state of {len(gaps)} is unknown" if gaps else ""
         counted = "nodes" if quorum.size == cluster.size else "peers"
@@ -210,7 +210,9 @@ def _finding(
     ]
     words = [f"The log of {node} ends with: {fatal.text}." for node, fatal in ends.items()]
     quorum = quorum_of(cluster)
-    if len(quorum.members - {*down}) >= quorum.needed and (lacking := Prediction(cluster).unavailable_without(down)):
+    if quorum.votes(quorum.members - {*down}) >= quorum.needed and (
+        lacking := Prediction(cluster).unavailable_without(down)
+    ):
         streams = listing(dict.fromkeys(each.name for each in lacking), most=5)
         words.insert(0, f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
     words += (

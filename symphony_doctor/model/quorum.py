@@ -2,25 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaPeer, MetaView
 from symphony_doctor.model.raft import name_of_peer, peer_id
 
+_LOST_QUORUM = 10.0
+"""Seconds without a response after which a leader no longer counts a peer (nats-server, raft.go)."""
+
 
 class Quorum(Struct, frozen=True):
     """The quorum of a meta group with ``size`` peers. ``members`` are the nodes that are peers.
 
-    ``removed`` are the stale peers: a removed node counts until it is also removed as a peer.
+    ``removed`` are the stale peers: a removed node counts until it is also removed as a peer. In a cluster
+    with gateways, the peers that are not nodes are ``remote`` instead. ``remote_up`` of those are active. That
+    ``is_confirmed`` only if a node leads the group: a follower notices a crash minutes late.
     """
 
     size: int
     members: frozenset[str]
     removed: tuple[MetaPeer, ...] = ()
+    remote: tuple[MetaPeer, ...] = ()
+    remote_up: tuple[MetaPeer, ...] = ()
+    is_confirmed: bool = False
+
+    def votes(self, nodes: Iterable[str], *, proven: bool = False) -> int:
+        """Return how many peers are up if these nodes are. With ``proven``, only confirmed remote peers count."""
+        return len(self.members.intersection(nodes)) + (len(self.remote_up) if self.is_confirmed or not proven else 0)
 
     @property
     def needed(self) -> int:
@@ -38,7 +51,13 @@ def quorum_of(cluster: Cluster) -> Quorum:
     ]
     if views:
         node, view = max(views, key=lambda each: (bool(each[1].leader), each[1].size, len(each[1].replicas)))
-        return _counted(cluster, node, view, every)
+        quorum = _counted(cluster, node, view, every)
+        if not quorum.removed or not has_gateways(cluster):
+            return quorum
+        leading = next((each for teller, each in views if each.leader == teller.peer_name), None)
+        active = _active(leading or view, is_leader=leading is not None)
+        up = tuple(each for each in quorum.removed if each.peer_id in active)
+        return replace(quorum, removed=(), remote=quorum.removed, remote_up=up, is_confirmed=leading is not None)
     stored = [
         node.store.value.meta.value
         for node in cluster.nodes
@@ -46,6 +65,23 @@ def quorum_of(cluster: Cluster) -> Quorum:
     ]
     size = max(stored, key=lambda each: each.index).size if stored else 0
     return Quorum(size or cluster.size, every)
+
+
+def has_gateways(cluster: Cluster) -> bool:
+    """Tell whether a node has gateways to other clusters, whose servers then join the same meta group."""
+    configs = (node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen))
+    return any(isinstance(node.server, Seen) and node.server.value.gateways for node in cluster.nodes) or any(
+        each.path[:2] == ("gateway", "gateways") for config in configs for each in config.settings
+    )
+
+
+def _active(view: MetaView, *, is_leader: bool) -> frozenset[str]:
+    """Return the ids of the peers that take part in a meta group. Only its leader knows when each last responded."""
+    return frozenset(
+        each.peer or peer_id(each.name)
+        for each in view.replicas
+        if each.has_name and not each.offline and (not is_leader or 0 < each.active <= _LOST_QUORUM)
+    )
 
 
 def absent_members(cluster: Cluster) -> frozenset[str]:

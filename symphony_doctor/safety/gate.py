@@ -78,7 +78,7 @@ class Gate:
         """Return whether the meta group has a majority now."""
         quorum, absent = quorum_of(self._cluster), absent_members(self._cluster)
         up = {node.name for node in self._cluster.nodes if node.is_up}
-        return len(up & quorum.members - absent) >= quorum.needed
+        return quorum.votes(up - absent) >= quorum.needed
 
     def serves(self, names: Iterable[str]) -> bool:
         """Return whether other nodes may rely on one of these nodes. False only if each is down or cut off."""

@@ -113,12 +113,14 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
         unknown += (("", f"whether the replicas of {streams.doubtful} streams are in sync. Use --samples 2"),)
     running = [node for node in cluster.nodes if node.name in nodes and not node.is_down]
     unknown += tuple((node.name, doubt) for node in running if (doubt := route_certificate_doubt(cluster, node)))
-    absent = [*quorum.removed, *(node for node in cluster.nodes if node.name in nodes or node.is_down)]
+    left = quorum.votes(members.difference(nodes), proven=True)
+    lost = len(quorum.removed) + len(quorum.remote) - len(quorum.remote_up)
+    absent = lost + sum(node.name in nodes or node.is_down for node in cluster.nodes)
     return Stopping(
         nodes=nodes,
-        peers_left=len(members.difference(nodes)),
+        peers_left=left,
         peers_needed=quorum.needed,
-        is_blind=len(members.difference(nodes)) < quorum.needed <= quorum.size - len(absent),
+        is_blind=left < quorum.needed <= quorum.size - absent,
         unavailable=tuple(streams.unavailable),
         weakened=streams.weakened,
         mirrors=streams.mirrors,
