@@ -43,6 +43,7 @@ from symphony_doctor.api import (
     path_argument,
 )
 
+from ..common.terminating import terminating
 from ..common.wording import DIVIDED, STORE_FAILS
 from ..remedies.commands import RESTART, copy_key, edit, restart
 from ..remedies.starting import lacks_store_key
@@ -383,7 +384,7 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` shows no CF011.
     """
     for node in cluster.nodes:
-        if node.is_down:
+        if node.is_down or terminating(node) is not None:
             continue
         config, server = node.nats_config, node.server
         refused = _refused_reload(node)

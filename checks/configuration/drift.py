@@ -22,9 +22,9 @@ from symphony_doctor.api import (
     Subject,
     check,
     differences,
-    known,
 )
 
+from ..common.terminating import known_of_staying, terminating
 from ..common.wording import IDENTITY, Settings, comparable_secrets, listing
 from ..remedies.commands import configure, edit
 
@@ -49,7 +49,7 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     their login. If the key is part of the identity, the node does not replicate.
 
     How it is seen: the doctor compares symphony.config key by key, and secret values by fingerprint. The secrets in
-    bundles can be compared only if the nodes share the operator's seed.
+    bundles can be compared only if the nodes share the operator's seed. A pod that terminates is not compared.
 
     What else it could be: a change that was not copied to the other nodes yet.
 
@@ -57,7 +57,7 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
-    values, gaps = known(cluster, lambda node: node.symphony_config)
+    values, gaps = known_of_staying(cluster, lambda node: node.symphony_config)
     yield from gaps
     # a group without keys sets nothing: the same as no group
     settings = {
@@ -137,7 +137,7 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     (specification, step 2). Other checks compare the identities (ID001 to ID003), JetStream's limits (CF003) and the
     resolver's interval (CF005). Certificate files and encryption keys are not compared. Paths in a node's own directory
     are compared relative to it. A key that is not set has the server's default. If files are missing, the doctor
-    compares the limits and timeouts that the servers report (VARZ).
+    compares the limits and timeouts that the servers report (VARZ). A pod that terminates is not compared.
 
     What else it could be: a node with less memory or disk that has lower limits on purpose.
 
@@ -145,7 +145,7 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
-    values, gaps = known(cluster, lambda node: node.nats_config)
+    values, gaps = known_of_staying(cluster, lambda node: node.nats_config)
     yield from gaps
     settings = {node: tuple(map(_comparable, seen.value.settings)) for node, seen in values.items()}
     settings, incomparable = comparable_secrets(
@@ -173,7 +173,7 @@ def _running_drift(cluster: Cluster, compared: frozenset[tuple[str, ...]]) -> It
     running = {
         node.name: tuple(Setting((key,), shown, node.server.where) for key, shown in node.server.value.settings)
         for node in cluster.nodes
-        if isinstance(node.server, Seen)
+        if isinstance(node.server, Seen) and terminating(node) is None
     }
     for difference in differences(running, ignore=lambda path: path in compared):
         key, odd = difference.key, difference.odd

@@ -24,6 +24,7 @@ from symphony_doctor.api import (
 )
 
 from ..common.streams import largest_reservations
+from ..common.terminating import known_of_staying
 from ..common.wording import IDENTITY, differing, listing, size_setting
 from ..remedies.commands import copy_key, edit
 
@@ -62,11 +63,11 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows the limits of every server.
     """
-    configs, gaps = known(
+    configs, gaps = known_of_staying(
         cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem", "jetstream.max_file")
     )
     yield from gaps
-    live, gaps = known(cluster, lambda node: node.jetstream)
+    live, gaps = known_of_staying(cluster, lambda node: node.jetstream)
     yield from gaps
     # a node whose JetStream is off has no limits: that is CF002's
     blocks = {

@@ -17,9 +17,9 @@ from symphony_doctor.api import (
     Subject,
     check,
     groups,
-    known,
 )
 
+from ..common.terminating import known_of_staying
 from ..common.wording import differing, listing
 from ..remedies.commands import configure
 
@@ -49,7 +49,7 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
 
     Verify: `symphony-doctor run` with all nodes' directories shows no CF005.
     """
-    configs, gaps = known(cluster, lambda node: node.configured("resolver.type", "resolver.interval"))
+    configs, gaps = known_of_staying(cluster, lambda node: node.configured("resolver.type", "resolver.interval"))
     yield from gaps
     intervals = {
         node: Seen(resolver.interval or _DEFAULT_INTERVAL, resolver.where)

@@ -139,6 +139,8 @@ class Pod(Struct, frozen=True):
     """a Docker container does not run, or a pod was stopped for a repair"""
     files_manifest: str = ""
     """JSON of a pod with the same data volumes; empty if there are none"""
+    is_terminating: bool = False
+    """the pod was deleted, and ends within its grace period"""
 
     @property
     def files_name(self) -> str:

@@ -59,6 +59,7 @@ class Metadata(_Object, frozen=True):
     labels: dict[str, str] = field(default_factory=dict)
     annotations: dict[str, str] = field(default_factory=dict)
     owner_references: tuple[Owner, ...] = ()
+    deletion_timestamp: str | None = None
 
     @property
     def has_affinity(self) -> bool:
@@ -363,6 +364,7 @@ class PodObject(_Object, frozen=True):
             image=container.image.removesuffix(STOPPED),
             is_stopped=container.image.endswith(STOPPED),
             files_manifest=self.files_manifest(container),
+            is_terminating=self.metadata.deletion_timestamp is not None,
         )
 
 
