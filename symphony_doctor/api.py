@@ -96,7 +96,7 @@ from symphony_doctor.model.load_balancer import (
 from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind
 from symphony_doctor.model.names import is_account_key, is_address
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
-from symphony_doctor.model.quorum import Quorum, quorum_of
+from symphony_doctor.model.quorum import Quorum, has_gateways, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.scaling_mark import Mark, mark_in
 from symphony_doctor.model.server import (
@@ -106,7 +106,9 @@ from symphony_doctor.model.server import (
     Listener,
     LostClient,
     Ping,
+    RaftLog,
     Route,
+    RouteConnection,
     RouteGreeting,
     Running,
     Server,
@@ -351,6 +353,7 @@ __all__ = [
     "Preloaded",
     "Probe",
     "Quorum",
+    "RaftLog",
     "ReadLog",
     "Reason",
     "Refusal",
@@ -364,6 +367,7 @@ __all__ = [
     "Risk",
     "Route",
     "RouteAddress",
+    "RouteConnection",
     "RouteGreeting",
     "RouteTrust",
     "Run",
@@ -410,6 +414,7 @@ __all__ = [
     "first_problem",
     "former_system_account",
     "groups",
+    "has_gateways",
     "held_streams",
     "is_account_key",
     "is_address",
