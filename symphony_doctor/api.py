@@ -63,6 +63,7 @@ from symphony_doctor.model.identity import Flaw, Located, OperatorIdentity, Prel
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import (
     Consumer,
+    Delivery,
     Disk,
     JetStream,
     MetaGroup,
@@ -70,6 +71,7 @@ from symphony_doctor.model.jetstream import (
     MetaView,
     Position,
     Replica,
+    Responder,
     Store,
     Stream,
     StreamConfig,
@@ -286,6 +288,7 @@ __all__ = [
     "Copy",
     "CopyConfiguration",
     "CopyFiles",
+    "Delivery",
     "Difference",
     "Discard",
     "Disk",
@@ -363,6 +366,7 @@ __all__ = [
     "RepairRefused",
     "RepairUncertain",
     "Replica",
+    "Responder",
     "Restart",
     "Risk",
     "Route",

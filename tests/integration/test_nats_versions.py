@@ -105,6 +105,8 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
         Nats(("server", "list"), is_system=True),
         report("jetstream"),
         report("accounts"),
+        report("routes"),
+        report("gateways"),
         report("connections", "--sort", "uptime", "--account", system),
         report("connections", "--sort", "in-msgs"),
         report("connections", "--state", "closed", "--host", "node1"),
