@@ -16,6 +16,7 @@ from symphony_doctor.model.configuration import (
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, OperatorIdentity, Preloaded, SeedReference
 from symphony_doctor.model.jetstream import (
+    ApiRequests,
     Disk,
     JetStream,
     MetaGroup,
@@ -188,6 +189,7 @@ def _node(at: int, names: list[str], streams: list[StreamState]) -> Node:
                 meta=meta if others else None,
                 accounts=(SYMPHONY, USER),
                 streams=tuple(held),
+                api=ApiRequests(0, 0),
                 responders=Seen((), "CONNZ"),
             ),
             "JSZ",
