@@ -45,6 +45,7 @@ from symphony_doctor.model.server import (
     Server,
 )
 from symphony_doctor.model.services import ClusterInfo, Ui
+from symphony_doctor.model.stored_copy import StoredCopies
 
 
 class Kind(StrEnum):
@@ -86,6 +87,7 @@ class Kind(StrEnum):
     INSTANCE = "instance"
     PING = "ping"
     UI = "ui"
+    STORED_COPIES = "stored_copies"
 
     LOAD_BALANCERS = "load_balancers"
     CLUSTER_INFO = "cluster_info"
@@ -211,6 +213,8 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
     """the unit or process that runs the node on its host; absent for a copy of its directory"""
     ping: Evidence[Ping] = NOT_ASKED
     """name, version and clock of the server, as it reports them to an ordinary account (STATZ)"""
+    stored_copies: Evidence[StoredCopies] = NOT_ASKED
+    """the messages on the disk, verified against their checksums and the other replicas"""
 
     def configured(self, *keys: str) -> Evidence[NatsConfig]:
         """Return nats.config, or ``Missing`` if one of the settings, such as ``jetstream.max_mem``, is unknown."""

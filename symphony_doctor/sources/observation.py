@@ -32,6 +32,7 @@ from symphony_doctor.model.server import (
     Server,
 )
 from symphony_doctor.model.services import ClusterInfo, Ui
+from symphony_doctor.model.stored_copy import StoredCopies
 from symphony_doctor.safety.next_start import configured_system_account
 
 REJECTED: Final = frozenset({Reason.CREDENTIALS_REFUSED, Reason.IDENTITY_REFUSED})
@@ -87,6 +88,7 @@ class NodeFiles(Struct, frozen=True):
     host: str = ""
     log_base: str = ""
     is_presumed: bool = False
+    stored_copies: Evidence[StoredCopies] = NOT_ASKED
 
     @property
     def system_account(self) -> str | None:

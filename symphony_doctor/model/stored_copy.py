@@ -1,0 +1,88 @@
+"""The messages of a stream in one node's store, as verified against their checksums and the other replicas."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.jetstream import own_name
+
+LARGEST_BLOCK: Final = 48 * 1024 * 1024
+"""Bytes of a block. It has 8 MB at most, unless one message is larger; the server refuses a record above 32 MiB."""
+
+
+class DamageKind(StrEnum):
+    """The way in which a message block is damaged."""
+
+    RECORD = "record"
+    """a record has a wrong checksum or a wrong length"""
+    CUT_OFF = "cut off"
+    """the file ends within a record"""
+    COMPRESSION = "compression"
+    """the file cannot be decompressed"""
+    INCOMPLETE = "incomplete"
+    """the file is missing, or lacks records that the node's index or its server lists"""
+
+
+class BlockDamage(Struct, frozen=True):
+    """A damaged place in the file ``msgs/<block>.blk``. ``offset`` counts uncompressed bytes."""
+
+    block: int
+    offset: int
+    kind: DamageKind
+
+
+class Affected(Struct, frozen=True):
+    """Some messages of a stream: their number, the range of their sequences, and the first of their names.
+
+    ``names`` are keys in a bucket, objects in an object store, and subjects in other streams.
+    """
+
+    count: int = 0
+    first: int = 0
+    last: int = 0
+    names: tuple[str, ...] = ()
+    name_count: int = 0
+
+
+class StoredCopy(Struct, frozen=True, gc=False):
+    """The result for one copy. ``size`` is the bytes of its blocks, and ``compared`` the number of other copies.
+
+    ``checked`` is the bytes whose checksums were computed; other blocks were only compared.
+    ``affected`` are the messages that are damaged, missing, or different from those of the other copies. With
+    ``is_contested`` the copy can have messages that the others lack. ``unverified`` is why it was not verified in full.
+    """
+
+    account: str
+    stream: str
+    size: int = 0
+    checked: int = 0
+    compared: int = 0
+    damage: tuple[BlockDamage, ...] = ()
+    affected: Affected = Affected()
+    is_contested: bool = False
+    unverified: Missing | None = None
+
+    @property
+    def names(self) -> tuple[str, str]:
+        """Return the name of the stream, and that of its bucket: `verify` accepts both."""
+        return self.stream, own_name(self.stream)
+
+    @property
+    def is_faulty(self) -> bool:
+        """Tell whether the copy is damaged, or differs from the others."""
+        return bool(self.damage or self.affected.count)
+
+
+class StoredCopies(Struct, frozen=True):
+    """The verified copies of a node. Unless ``is_requested``, these are only Symphony's small buckets.
+
+    ``names`` are the streams that were asked for; none for all.
+    """
+
+    copies: tuple[StoredCopy, ...]
+    is_requested: bool = False
+    names: tuple[str, ...] = ()
