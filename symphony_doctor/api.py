@@ -144,6 +144,7 @@ from symphony_doctor.model.steps import (
     Wait,
     on_each,
 )
+from symphony_doctor.model.stored_copy import Affected, BlockDamage, DamageKind, StoredCopies, StoredCopy
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.next_start import (
     SeparatingSetting,
@@ -268,10 +269,12 @@ __all__ = [
     "AccountFile",
     "Action",
     "ActionIO",
+    "Affected",
     "AnyStep",
     "Aside",
     "Balancing",
     "Because",
+    "BlockDamage",
     "ByHand",
     "Certificate",
     "CertificateFile",
@@ -288,6 +291,7 @@ __all__ = [
     "Copy",
     "CopyConfiguration",
     "CopyFiles",
+    "DamageKind",
     "Delivery",
     "Difference",
     "Discard",
@@ -392,6 +396,8 @@ __all__ = [
     "Step",
     "Stop",
     "Store",
+    "StoredCopies",
+    "StoredCopy",
     "Stream",
     "StreamConfig",
     "StreamDirectory",
