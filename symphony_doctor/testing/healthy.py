@@ -41,6 +41,7 @@ from symphony_doctor.model.server import (
     Running,
 )
 from symphony_doctor.model.services import ClusterInfo, Ui, UiAnswer
+from symphony_doctor.model.stored_copy import StoredCopies, StoredCopy
 from symphony_doctor.testing.load_balancers import behind, page_examples
 from symphony_doctor.testing.parts import (
     NOW,
@@ -149,6 +150,10 @@ def _node(at: int, names: list[str], streams: list[StreamState]) -> Node:
         cpu_throttling=Seen(CpuThrottling(0, 0), "/proc/1/cgroup"),
         memory_use=Seen(MemoryUse(0, 0), "/proc/1/cgroup"),
         pod=Missing.of(Reason.NO_CONTAINER),
+        stored_copies=Seen(
+            StoredCopies(tuple(StoredCopy(each.account, each.config.name) for each in held if each.config.is_file)),
+            f"{path}/storage/jetstream",
+        ),
         store=Seen(
             Store(f"{path}/storage/jetstream", (SYSTEM, SYMPHONY, USER), Disk(2**40, 2**39)),
             f"{path}/storage/jetstream",
