@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Any, Final, Literal, NoReturn, TypeAlias
 
 from msgspec import Struct
@@ -84,12 +85,19 @@ def canonical(config: dict[str, Any], fingerprint: Fingerprint) -> tuple[tuple[s
             subjects: list[tuple[str, str]] = []
             _flatten(part, key, subjects)
             own = own_name(str(config.get("name", "")))
-            found += [(path, value.replace(own, OWN_NAME) if own else value) for path, value in subjects]
+            found += [(path, _with_own_name(value, own)) for path, value in subjects]
         elif key not in _FIELDS:
             _flatten(masked_text(part, fingerprint), key[:_LONGEST_PATH], found)
         elif key != "name":
             _flatten(part, key[:_LONGEST_PATH], found)
     return tuple(sorted(found))
+
+
+def _with_own_name(subject: str, own: str) -> str:
+    """Replace a stream's own name, unless it is part of a longer word: pseudonyms are made of whole words."""
+    parts = subject.split(own) if own else [subject]
+    is_in_word = any(before[-1:].isalnum() or after[:1].isalnum() for before, after in pairwise(parts))
+    return subject if is_in_word else OWN_NAME.join(parts)
 
 
 _FIELDS: Final = frozenset(
