@@ -48,11 +48,11 @@ _ONLY_NEW_VERSIONS = "--no-mirror"
 """Changes nothing in a bucket that is not a mirror. Versions that reset settings do not know it, and stop."""
 
 
-def _bucket_options(stream: str, config: StreamConfig | None, option: str) -> tuple[str, ...] | None:
-    """Return the options with which `nats kv edit` changes nothing else; ``None`` if there are none."""
-    bucket = stream.removeprefix("KV_")
+def _own_settings(config: StreamConfig) -> set[str] | None:
+    """Return the settings in which a bucket differs from a new one; ``None`` if `nats kv edit` cannot keep them."""
+    bucket = config.name.removeprefix("KV_")
     # the kv command refuses names that the server accepts
-    if config is None or bucket == stream or not _BUCKET.fullmatch(bucket) or config.mirror or config.sources:
+    if bucket == config.name or not _BUCKET.fullmatch(bucket) or config.sources:
         return None
     settings = config.shown
     age = limit_of(settings, "max_age")
@@ -60,24 +60,38 @@ def _bucket_options(stream: str, config: StreamConfig | None, option: str) -> tu
         "subjects.0": f'"$KV.{bucket}.>"',
         "duplicate_window": str(age if 0 < age < _TWO_MINUTES else _TWO_MINUTES),
     }
+    if config.mirror:
+        written |= {"mirror.name": f'"KV_{config.mirror.removeprefix("KV_")}"', "mirror_direct": "true"}
+        if any(settings.get(path) != written[path] for path in ("mirror_direct", *_OF_EVERY_BUCKET)):
+            return None
     own = {
         path.partition(".")[0]
         for path, value in settings.items()
         if path not in {"name", "storage", "num_replicas"} and value != (written | _DEFAULTS).get(path)
     }
-    if own - _KEPT or (
-        "max_msgs_per_subject" in own and not 0 < limit_of(settings, "max_msgs_per_subject") <= _MOST_HISTORY
-    ):
+    has_history = "max_msgs_per_subject" not in own or 0 < limit_of(settings, "max_msgs_per_subject") <= _MOST_HISTORY
+    return own if own <= _KEPT and has_history else None
+
+
+def is_plain_bucket(config: StreamConfig) -> bool:
+    """Tell whether `nats kv edit` from version 0.3.2 on keeps all settings of a bucket, or of the mirror of one."""
+    return _own_settings(config) is not None
+
+
+def _bucket_options(config: StreamConfig | None, option: str) -> tuple[str, ...] | None:
+    """Return the options with which `nats kv edit` changes nothing else; ``None`` if there are none."""
+    own = None if config is None or config.mirror else _own_settings(config)
+    if own is None:
         return None
     # old versions also reset the replicas
     return (_ONLY_NEW_VERSIONS,) if own or option != "--replicas" else ()
 
 
 def edit_stream(
-    stream: str, config: StreamConfig | None, option: str, value: int, *, bucket_option: str | None = None
+    stream: str, config: StreamConfig | None, option: str, value: int | str, *, bucket_option: str | None = None
 ) -> Nats:
     """Change one number of a stream. For a bucket `stream edit` asks a question, so `kv edit` is used where it can."""
-    options = _bucket_options(stream, config, option)
+    options = _bucket_options(config, option)
     if options is not None:
         options = (bucket_option or option, str(value), *options)
         version = "0.3.2" if _ONLY_NEW_VERSIONS in options else ""
@@ -108,7 +122,7 @@ def _is_safe_by_hand(stream: Stream, verdict: Verdict) -> bool:
     """
     config = stream.config
     is_plain = not config.mirror and not config.sources and config.shown.get("retention") != '"interest"'
-    asks = stream.name.startswith("KV_") and _bucket_options(stream.name, config, "--replicas") is None
+    asks = stream.name.startswith("KV_") and _bucket_options(config, "--replicas") is None
     return verdict.fits and is_plain and not asks
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
-    AnyStep,
     Because,
     Cluster,
     Consumer,
@@ -18,18 +17,25 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     peer_id,
     plural,
 )
 
 from ..common.clocks import electing, is_young
+from ..common.consumers import (
+    UNUSABLE,
+    consumer_gaps,
+    consumer_info,
+    consumer_key,
+    consumer_subject,
+    led_consumers,
+    reported_consumers,
+)
 from ..common.ongoing_complaints import duration
 from ..common.wording import (
     DIVIDED,
     DOWN,
     ISOLATED,
-    LESS_REDUNDANT,
     STORE_OUTDATED,
     account_words,
     by_server_name,
@@ -42,14 +48,6 @@ _STARTED = 60.0
 
 _MOST_NAMED = 20
 
-_UNUSABLE = (
-    Because("QU001", Same.CLUSTER),
-    Because("JS006", Same.CLUSTER),
-    Because("JS004", Same.CLUSTER),
-    *LESS_REDUNDANT,
-)
-"""Clients that cannot reach a stream use no consumer."""
-
 
 @check(
     "CO001",
@@ -57,7 +55,7 @@ _UNUSABLE = (
     severity=Severity.WARNING,
     transient=True,
     needs=(Kind.JETSTREAM,),
-    explained_by=_UNUSABLE,
+    explained_by=UNUSABLE,
 )
 def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limit: int = 10) -> Iterator[Finding | Gap]:
     """A consumer delivers nothing while messages wait: its limit of unacknowledged messages is reached.
@@ -75,13 +73,13 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
 
     Verify: `nats consumer info STREAM CONSUMER` shows fewer outstanding acks than the maximum.
     """
-    yield from _gaps(cluster)
-    samples = _consumers(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
-    earlier = {_key(each): each for _, each in samples}
-    for node, each in _led_consumers(cluster):
+    yield from consumer_gaps(cluster)
+    samples = reported_consumers(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    earlier = {consumer_key(each): each for _, each in samples}
+    for node, each in led_consumers(cluster):
         if each.is_paused or not each.waiting or not 0 < each.limit <= each.unacknowledged:
             continue
-        idle, before = cluster.observed_at - each.active_at, earlier.get(_key(each))
+        idle, before = cluster.observed_at - each.active_at, earlier.get(consumer_key(each))
         is_still = before is not None and each.limit >= least_limit and _position(before) == _position(each)
         if idle < idle_seconds and not is_still:
             continue
@@ -90,7 +88,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
             f"{each.limit} messages are unacknowledged",
             detail=f"{plural(each.waiting, 'message')} {'is' if each.waiting == 1 else 'are'} waiting. The client has "
             f"not acknowledged any message for {duration(idle)}.",
-            subject=Subject("consumer", f"{each.stream} > {each.name}", each.account),
+            subject=consumer_subject(each),
             nodes=(node,),
             evidence=(
                 EvidenceEntry(
@@ -104,7 +102,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
                 Remedy(
                     "Find the client that does not acknowledge messages, and restart it. Use credentials of account "
                     f"{account_words(cluster, each.account)}",
-                    (_info_command(each),),
+                    (consumer_info(each),),
                 ),
                 Remedy(
                     "List the connections of the account, with system-account credentials",
@@ -121,7 +119,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
     transient=True,
     needs=(Kind.JETSTREAM,),
     explained_by=(
-        *_UNUSABLE,
+        *UNUSABLE,
         *DIVIDED,
         # an empty store outvotes the data, or does not have it
         Because("DL002", Same.CLUSTER),
@@ -150,16 +148,16 @@ def consumer_unhealthy(
 
     Verify: `nats consumer info STREAM CONSUMER` shows a leader and current replicas.
     """
-    yield from _gaps(cluster)
+    yield from consumer_gaps(cluster)
     nodes = by_server_name(cluster)
     nodes = {peer_id(name): node for name, node in nodes.items()} | nodes
     leaderless: dict[tuple[str, str, str], dict[str, Consumer]] = {}
     led = set()
-    for node, each in _consumers(cluster):
+    for node, each in reported_consumers(cluster):
         if not each.leader and cluster.size > 1:
-            leaderless.setdefault(_key(each), {})[node] = each
+            leaderless.setdefault(consumer_key(each), {})[node] = each
             continue
-        led.add(_key(each))
+        led.add(consumer_key(each))
         idle = cluster.observed_at - each.active_at
         has_room = not each.limit or each.unacknowledged < each.limit
         is_stuck = each.has_client and each.waiting and has_room and not each.is_paused and not each.has_conditions
@@ -184,7 +182,7 @@ def _unhealthy(cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], wha
     return Finding(
         title=f"Consumer {consumer.name} of stream {consumer.stream} {what}",
         detail=f"{plural(consumer.waiting, 'message')} {'is' if consumer.waiting == 1 else 'are'} waiting.",
-        subject=Subject("consumer", f"{consumer.stream} > {consumer.name}", consumer.account),
+        subject=consumer_subject(consumer),
         nodes=nodes,
         evidence=tuple(EvidenceEntry(node, "JSZ", "a healthy consumer", actual) for node in nodes),
         remedies=(
@@ -195,7 +193,7 @@ def _unhealthy(cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], wha
                     else "Check whether the consumer has a leader now"
                 )
                 + f", with credentials of account {account_words(cluster, consumer.account)}",
-                (step_down,) if can_step_down else (_info_command(consumer),),
+                (step_down,) if can_step_down else (consumer_info(consumer),),
             ),
         ),
     )
@@ -206,7 +204,7 @@ def _unhealthy(cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], wha
     name="consumers-abandoned",
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM,),
-    explained_by=_UNUSABLE,
+    explained_by=UNUSABLE,
 )
 def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: float = 10.0) -> Iterator[Finding | Gap]:
     """Many consumers on a stream that no client uses.
@@ -224,10 +222,10 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
 
     Verify: `nats consumer report STREAM` shows the consumers in use.
     """
-    yield from _gaps(cluster)
+    yield from consumer_gaps(cluster)
     found: dict[tuple[str, str], list[tuple[str, Consumer]]] = {}
     young = {node.name for node in cluster.nodes if is_young(cluster, node.name, _STARTED)}
-    for node, each in _led_consumers(cluster):
+    for node, each in led_consumers(cluster):
         if not each.has_client and node not in young and cluster.observed_at - each.active_at >= idle_seconds:
             found.setdefault((each.account, each.stream), []).append((node, each))
     for (account, stream), consumers in sorted(found.items()):
@@ -252,23 +250,12 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
         )
 
 
-def _gaps(cluster: Cluster) -> Iterator[Gap]:
-    """Yield the servers of which not all consumers are known."""
-    servers, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
-    yield from (
-        Gap(node, seen.value.consumers_lacking)
-        for node, seen in sorted(servers.items())
-        if seen.value.consumers_lacking is not None
-    )
-
-
 @check(
     "CO004",
     name="messages-redelivered",
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM,),
-    explained_by=_UNUSABLE,
+    explained_by=UNUSABLE,
 )
 def messages_redelivered(
     cluster: Cluster, *, least_repeated: int = 10, recent_seconds: float = 600
@@ -288,48 +275,26 @@ def messages_redelivered(
 
     Verify: `nats consumer info STREAM CONSUMER` shows no redelivered messages.
     """
-    yield from _gaps(cluster)
-    for node, each in _led_consumers(cluster):
+    yield from consumer_gaps(cluster)
+    for node, each in led_consumers(cluster):
         if each.repeated < least_repeated or cluster.observed_at - each.active_at > recent_seconds:
             continue
         yield Finding(
             title=f"Consumer {each.name} of stream {each.stream} repeated {plural(each.repeated, 'message')}",
             detail=f"The client receives the same messages again and does not acknowledge them: "
             f"{plural(each.unacknowledged, 'message')} after position {each.acknowledged}.",
-            subject=Subject("consumer", f"{each.stream} > {each.name}", each.account),
+            subject=consumer_subject(each),
             nodes=(node,),
             evidence=(EvidenceEntry(node, "JSZ", "each message is delivered once", f"{each.repeated} repetitions"),),
             remedies=(
                 Remedy(
                     "Check the log of the client, and increase ack_wait if it needs more time for a message. Use "
                     f"credentials of account {account_words(cluster, each.account)}",
-                    (_info_command(each),),
+                    (consumer_info(each),),
                 ),
             ),
         )
 
 
-def _led_consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
-    """Yield each consumer once; without a leader every server of its group reports it."""
-    return ((node, each) for node, each in _consumers(cluster) if each.leader or cluster.size == 1)
-
-
-def _consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
-    """Yield each consumer with the node that leads it."""
-    for node in cluster.nodes:
-        for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
-            yield node.name, each
-
-
-def _key(consumer: Consumer) -> tuple[str, str, str]:
-    return consumer.account, consumer.stream, consumer.name
-
-
 def _position(consumer: Consumer) -> tuple[int, int, float]:
     return consumer.acknowledged, consumer.unacknowledged, consumer.active_at
-
-
-def _info_command(consumer: Consumer) -> AnyStep:
-    if consumer.stream.startswith(("-", "@")):
-        return show("consumer", "report", name=consumer.stream)
-    return show("consumer", "info", consumer.stream, name=consumer.name)

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
 from symphony_doctor.api import (
-    Because,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -15,7 +14,6 @@ from symphony_doctor.api import (
     Kind,
     Remedy,
     Risk,
-    Same,
     Seen,
     Server,
     Severity,
@@ -29,12 +27,12 @@ from symphony_doctor.api import (
     plural,
 )
 
+from ..common.origins import DISCONNECTED, Links, is_replaced
+from ..common.retention import led_state
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
-from ..common.wording import DIVIDED, LESS_REDUNDANT, account_words, by_server_name
+from ..common.wording import account_words, by_server_name
 from ..remedies.commands import START, STOP, nats, show
-
-_CLOCKS = 1.0
-"""Seconds by which the times of two servers can differ."""
+from ..remedies.mirrors import copy_again, reconnect
 
 
 class _Fault(Struct, frozen=True):
@@ -52,27 +50,7 @@ class _Fault(Struct, frozen=True):
     severity=Severity.WARNING,
     transient=True,
     needs=(Kind.JETSTREAM, Kind.SERVER),
-    explained_by=(
-        Because("QU001", Same.CLUSTER),
-        *DIVIDED,
-        *LESS_REDUNDANT,
-        Because("JS006", Same.CLUSTER),
-        Because("JS004", Same.CLUSTER),
-        Because("JS005", Same.CLUSTER),
-        Because("AC011", Same.ACCOUNT),
-        Because("AC011", Same.CLUSTER, severity=Severity.ERROR),
-        Because("RT006", Same.CLUSTER),
-        Because("RT001", Same.CLUSTER),
-        Because("RT004", Same.CLUSTER),
-        Because("CF002", Same.CLUSTER),
-        Because("CF003", Same.NODES),
-        Because("CF004", Same.NODES),
-        Because("AC001", Same.NODES | Same.ACCOUNT),
-        Because("AC003", Same.NODES | Same.ACCOUNT),
-        Because("JS007", Same.CLUSTER),
-        # a clock that is set forward makes every silence as long
-        Because("SV002", Same.NODES),
-    ),
+    explained_by=DISCONNECTED,
 )
 def mirror_unhealthy(
     cluster: Cluster, *, most_lag: int = 1000, most_silent_seconds: float = 60.0, young_seconds: float = 45.0
@@ -100,7 +78,7 @@ def mirror_unhealthy(
     yield from gaps
     nodes = by_server_name(cluster)
     states = states_before(cluster)
-    existing = _existing(cluster)
+    existing, links = _existing(cluster), Links(cluster)
     for stream in cluster.streams:
         state = stream.state
         # the leader alone follows the origin: of what the others say nothing is true
@@ -117,47 +95,33 @@ def mirror_unhealthy(
                 fault = _lagging(upstream, upstream_before(then, upstream), seconds_between(cluster))
             if fault is not None:
                 faults[upstream.name] = fault
-        if faults:
+        if (origin := _replaced_origin(links, stream, state)) is not None:
+            yield _outlived(cluster, stream, node, origin)
+        elif faults:
             is_gone = not any(fault.is_lag for fault in faults.values()) and _is_gone(stream, faults, existing)
             yield _finding(cluster, stream, node, faults, is_gone=is_gone)
-        elif (origin := _replaced_origin(cluster, stream, state)) is not None:
-            yield _outlived(cluster, stream, node, origin)
 
 
-def _replaced_origin(cluster: Cluster, stream: Stream, mirror: StreamState) -> Stream | None:
-    """Return the origin of a mirror where that was deleted and created again: the mirror has the former messages.
-
-    It waits for the sequence after its last one, and reports no lag.
-    """
-    if stream.config.mirror is None or not mirror.messages or not mirror.first_at:
-        return None
-    accounts = (stream.account, cluster.symphony_account)
-    found = (cluster.stream(each, stream.config.mirror) for each in accounts if each is not None)
-    origin = next((each for each in found if each is not None and each.config.mirror is None), None)
-    if origin is None or origin.state is None or not origin.by_leader:
-        return None
-    created, first = origin.state.created_at - _CLOCKS, origin.state.first_at
-    # an origin that was restored from a backup has older messages itself
-    return origin if mirror.first_at < created and not 0 < first < created else None
+def _replaced_origin(links: Links, stream: Stream, mirror: StreamState) -> Stream | None:
+    """Return the origin of a mirror if that was deleted and created again."""
+    link = next(links.of(stream), None) if stream.config.mirror is not None else None
+    origin = led_state(link.origin) if link is not None else None
+    return link.origin if link is not None and origin is not None and is_replaced(mirror, origin) else None
 
 
 def _outlived(cluster: Cluster, stream: Stream, node: str, origin: Stream) -> Finding:
     account = account_words(cluster, stream.account)
-    is_in_memory = not stream.config.is_file
+    counts = [plural(each.state.messages if each.state else 0, "message") for each in (stream, origin)]
+    # a replica in memory is filled again from the other replicas
+    is_volatile = not stream.config.is_file and stream.config.num_replicas == 1
     return Finding(
         title=f"Stream {stream.name} of {account} mirrors messages of a deleted stream",
-        detail=f"{origin.name} was deleted and created again, but the mirror still has the old messages.",
+        detail=f"{origin.name} was deleted and created again, but the mirror still has old messages. It has "
+        f"{counts[0]}, and the new origin has {counts[1]}.",
         subject=Subject("stream", stream.name, stream.account),
         nodes=(node,),
-        evidence=(EvidenceEntry(node, "JSZ", f"no message older than {origin.name}", "older messages, but no lag"),),
-        remedies=(
-            _copy_again(node)
-            if is_in_memory
-            else Remedy(
-                f"Delete the mirror and create it again, with credentials of account {account}",
-                (show("stream", "info", name=stream.name),),
-            ),
-        ),
+        evidence=(EvidenceEntry(node, "JSZ", f"no message older than {origin.name}", "older messages"),),
+        remedies=(*((_copy_again(node),) if is_volatile else ()), copy_again(cluster, stream, origin)),
     )
 
 
@@ -250,6 +214,7 @@ def _finding(cluster: Cluster, stream: Stream, node: str, faults: dict[str, _Fau
     first = next(iter(faults))
     if is_gone and stream.config.mirror is not None:
         return _without_origin(cluster, stream, node, first)
+    is_stalled = not is_gone and stream.config.num_replicas > 1 and not faults[first].catching_up
     return Finding(
         title=f"Stream {stream.name} of {account_words(cluster, stream.account)} is out of sync with {first}: "
         f"{faults[first].text}",
@@ -266,6 +231,7 @@ def _finding(cluster: Cluster, stream: Stream, node: str, faults: dict[str, _Fau
                 f"{account_words(cluster, stream.account)} and of the origin's account",
                 (show("stream", "info", name=stream.name), show("stream", "info", name=first)),
             ),
+            *((reconnect(cluster, stream),) if is_stalled else ()),
         ),
         severity=Severity.INFO if all(fault.catching_up for fault in faults.values()) else None,
         is_independent=is_gone,

@@ -294,6 +294,7 @@ class Delivery(Struct, frozen=True, gc=False):
     ``sequence`` is the last stream sequence that it delivered or skipped. ``redelivered`` is the number of messages
     that were delivered again and are not acknowledged, including those that used up ``max_deliver`` (0 for no limit).
     ``filters`` is empty if it selects all subjects. ``policy`` is its deliver policy, such as ``all`` or ``new``.
+    ``stream_end`` is the last sequence of the stream in the same response, which is newer than the stream's state.
     """
 
     sequence: int
@@ -301,6 +302,7 @@ class Delivery(Struct, frozen=True, gc=False):
     max_deliver: int = 0
     filters: tuple[str, ...] = ()
     policy: str = "all"
+    stream_end: int = 0
 
 
 class Consumer(Struct, frozen=True, gc=False):

@@ -22,7 +22,7 @@ from .broken_clusters import Broken, broken_clusters
 
 PROGRAMS = (
     "awk", "chronyc", "curl", "df", "docker", "du", "find", "grep", "kubectl", "ls", "nats", "nc",
-    "nsc", "openssl", "ping", "scp", "ssh", "sudo", "symphony-doctor", "timedatectl", "tr",
+    "nsc", "openssl", "ping", "scp", "ssh", "sudo", "symphony-doctor", "tee", "timedatectl", "tr",
 )  # fmt: skip
 """All that remedies may start."""
 

@@ -117,7 +117,7 @@ class _Source:
 
 def _defined(tree: ast.Module) -> Iterator[tuple[str, ast.AST]]:
     for each in tree.body:
-        if isinstance(each, ast.FunctionDef):
+        if isinstance(each, ast.FunctionDef | ast.ClassDef):
             yield each.name, each
         elif isinstance(each, ast.Assign) and isinstance(each.targets[0], ast.Name):
             yield each.targets[0].id, each.value

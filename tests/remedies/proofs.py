@@ -139,6 +139,14 @@ ELSEWHERE: Mapping[str, str] = {
     "AC011 _restore": "tests/integration/test_mirrors.py",
     "JS006 form_again": "tests/integration/test_first_start.py",
     "JS008 _copy_again": "tests/integration/test_mirrors.py",
+    **dict.fromkeys(
+        (
+            *(f"{code} deliver_again#{number}" for code in ("CO005", "CO006") for number in (1, 2, 3)),
+            *(f"{code} {name}" for code in ("JS008", "JS029") for name in ("copy_again", "reconnect")),
+            *("CO007 _removed", "JS027 _takes_requests", "JS029 purge_removed"),
+        ),
+        "tests/integration/test_accounting.py",
+    ),
     "SV014 restart": "tests/integration/test_stuck_changes.py",
     "LB003 edit": "tests/integration/test_load_balancers.py",
     "QU001 form_again": "tests/integration/test_first_start.py",

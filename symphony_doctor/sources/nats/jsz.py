@@ -207,8 +207,13 @@ class _ConsumerDetail(msgspec.Struct):
     ts: Time | None = None
 
 
+class _End(msgspec.Struct):
+    last_seq: int = 0
+
+
 class _ConsumerStream(msgspec.Struct):
     name: str
+    state: _End = msgspec.field(default_factory=_End)
     consumer_detail: tuple[_ConsumerDetail, ...] | None = ()
 
 
@@ -231,14 +236,14 @@ def consumers(page: JszConsumers) -> Iterator[Consumer]:
             for each in stream.consumer_detail or ():
                 group = each.cluster or _StreamCluster()
                 if group.leader not in {replica.name for replica in group.replicas or ()}:
-                    yield _consumer(account.id or account.name, stream.name, each, group)
+                    yield _consumer(account.id or account.name, stream, each, group)
 
 
-def _consumer(account: str, stream: str, each: _ConsumerDetail, group: _StreamCluster) -> Consumer:
+def _consumer(account: str, stream: _ConsumerStream, each: _ConsumerDetail, group: _StreamCluster) -> Consumer:
     times = (each.created, each.delivered.last_active, each.ack_floor.last_active)
     return Consumer(
         account=account,
-        stream=stream,
+        stream=stream.name,
         name=each.name,
         leader=group.leader,
         waiting=counted(each.num_pending),
@@ -256,11 +261,11 @@ def _consumer(account: str, stream: str, each: _ConsumerDetail, group: _StreamCl
         is_in_memory=each.config.mem_storage,
         num_replicas=counted(each.config.num_replicas),
         followers=tuple(replica.label for replica in _replicas(group.replicas)),
-        delivery=_delivery(each),
+        delivery=_delivery(each, stream.state),
     )
 
 
-def _delivery(consumer: _ConsumerDetail) -> Delivery:
+def _delivery(consumer: _ConsumerDetail, stream: _End) -> Delivery:
     config = consumer.config
     return Delivery(
         sequence=counted(consumer.delivered.stream_seq),
@@ -268,6 +273,7 @@ def _delivery(consumer: _ConsumerDetail) -> Delivery:
         max_deliver=counted(config.max_deliver),
         filters=tuple(map(intern, filter(None, (config.filter_subject, *(config.filter_subjects or ()))))),
         policy=intern(config.deliver_policy),
+        stream_end=counted(stream.last_seq),
     )
 
 

@@ -1,0 +1,99 @@
+"""Functions that checks of consumers share."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from symphony_doctor.api import (
+    AnyStep,
+    Because,
+    Cluster,
+    Consumer,
+    Delivery,
+    Gap,
+    Iterator,
+    Missing,
+    Same,
+    Seen,
+    State,
+    Stream,
+    StreamState,
+    Subject,
+    known,
+)
+
+from ..remedies.commands import show
+from .retention import led_state
+from .wording import LESS_REDUNDANT
+
+UNUSABLE = (
+    Because("QU001", Same.CLUSTER),
+    Because("JS006", Same.CLUSTER),
+    Because("JS004", Same.CLUSTER),
+    *LESS_REDUNDANT,
+)
+"""Clients that cannot reach a stream use no consumer."""
+
+
+class Reader(Struct, frozen=True):
+    """A consumer with the node that leads it, and its stream with the state that the stream's leader reports."""
+
+    node: str
+    consumer: Consumer
+    delivery: Delivery
+    stream: Stream
+    state: StreamState
+
+
+def consumer_gaps(cluster: Cluster) -> Iterator[Gap]:
+    """Yield the servers of which not all consumers are known."""
+    servers, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    yield from (
+        Gap(node, seen.value.consumers_lacking)
+        for node, seen in sorted(servers.items())
+        if seen.value.consumers_lacking is not None
+    )
+
+
+def led_consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
+    """Yield each consumer once; without a leader every server of its group reports it."""
+    return ((node, each) for node, each in reported_consumers(cluster) if each.leader or cluster.size == 1)
+
+
+def reported_consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
+    """Yield each consumer with the node that leads it."""
+    for node in cluster.nodes:
+        for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
+            yield node.name, each
+
+
+def consumer_key(consumer: Consumer) -> tuple[str, str, str]:
+    """Return the account, the stream and the name of a consumer."""
+    return consumer.account, consumer.stream, consumer.name
+
+
+def consumer_subject(consumer: Consumer) -> Subject:
+    """Return what a finding on a consumer is about."""
+    return Subject("consumer", f"{consumer.stream} > {consumer.name}", consumer.account)
+
+
+def consumer_info(consumer: Consumer) -> AnyStep:
+    """Return the command that shows a consumer."""
+    if consumer.stream.startswith(("-", "@")):
+        return show("consumer", "report", name=consumer.stream)
+    return show("consumer", "info", consumer.stream, name=consumer.name)
+
+
+def delivery_gaps(cluster: Cluster) -> Iterator[Gap]:
+    """Yield the servers of which not all consumers are known with their filters and positions."""
+    yield from consumer_gaps(cluster)
+    for node in sorted({node for node, each in reported_consumers(cluster) if each.delivery is None}):
+        yield Gap(node, Missing(State.NOT_ASKED, "the bundle has no filters and positions of consumers"))
+
+
+def deliveries(cluster: Cluster) -> Iterator[Reader]:
+    """Yield each consumer of which the position and the stream are known."""
+    for node, each in led_consumers(cluster):
+        stream = cluster.stream(each.account, each.stream)
+        if each.delivery is not None and stream is not None and (state := led_state(stream)) is not None:
+            yield Reader(node, each, each.delivery, stream, state)

@@ -1,0 +1,124 @@
+"""The streams that mirrors and sources copy from."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from msgspec import Struct
+from symphony_doctor.api import Because, Cluster, Iterator, Same, Severity, Stream, StreamState
+
+from .retention import setting
+from .subjects import stored_subjects, texts
+from .wording import DIVIDED, LESS_REDUNDANT
+
+DISCONNECTED = (
+    Because("QU001", Same.CLUSTER),
+    *DIVIDED,
+    *LESS_REDUNDANT,
+    Because("JS006", Same.CLUSTER),
+    Because("JS004", Same.CLUSTER),
+    Because("JS005", Same.CLUSTER),
+    Because("AC011", Same.ACCOUNT),
+    Because("AC011", Same.CLUSTER, severity=Severity.ERROR),
+    Because("RT006", Same.CLUSTER),
+    Because("RT001", Same.CLUSTER),
+    Because("RT004", Same.CLUSTER),
+    Because("CF002", Same.CLUSTER),
+    Because("CF003", Same.NODES),
+    Because("CF004", Same.NODES),
+    Because("AC001", Same.NODES | Same.ACCOUNT),
+    Because("AC003", Same.NODES | Same.ACCOUNT),
+    Because("JS007", Same.CLUSTER),
+    # a clock that is set forward makes every silence as long
+    Because("SV002", Same.NODES),
+)
+"""What keeps a mirror or a source from its origin."""
+
+CLOCKS = 1.0
+"""Seconds by which the times of two servers can differ."""
+
+_DEEPEST = 4
+"""Mirrors of mirrors that are followed; a configuration can have a circle."""
+
+
+class Link(Struct, frozen=True):
+    """A mirror, or one source of a stream, with its origin. ``path`` is ``mirror`` or ``sources.N`` in the settings."""
+
+    stream: Stream
+    path: str
+    origin: Stream
+
+    @property
+    def is_mirror(self) -> bool:
+        """Tell whether the stream is a mirror."""
+        return self.path == "mirror"
+
+    @property
+    def filters(self) -> tuple[str, ...]:
+        """Return the subjects that are copied; none if all are."""
+        return texts(self.stream.config, rf"{self.path}\.(filter_subject|subject_transforms\.\d+\.src)")
+
+    @property
+    def has_start(self) -> bool:
+        """Tell whether the origin's messages before some sequence or time are left out."""
+        return any(setting(self.stream.config, f"{self.path}.{key}") for key in ("opt_start_seq", "opt_start_time"))
+
+
+class Links:
+    """Finds origins. One in another cluster or JetStream domain, or one that is ambiguous, has no link."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        # each user has mirrors of the same few buckets
+        self._stream = cache(cluster.stream)
+        self._exporters = cache(self._exporters_to)
+
+    def __iter__(self) -> Iterator[Link]:
+        """Yield the links of all streams."""
+        for stream in self._cluster.streams:
+            if stream.config.mirror is not None or stream.config.sources:
+                yield from self.of(stream)
+
+    def of(self, stream: Stream) -> Iterator[Link]:
+        """Yield the links of one stream."""
+        config = stream.config
+        names = {"mirror": config.mirror} | {f"sources.{at}": each for at, each in enumerate(config.sources)}
+        for path, name in names.items():
+            if name is not None and (origin := self._origin(stream, path, name)) is not None:
+                yield Link(stream, path, origin)
+
+    def subjects(self, stream: Stream) -> tuple[str, ...] | None:
+        """Return patterns for all subjects that new messages of a stream can have; ``None`` if they are unknown."""
+        for _ in range(_DEEPEST):
+            link = next(self.of(stream), None) if stream.config.mirror is not None else None
+            if link is None or texts(stream.config, r".*transform.*\.dest"):
+                return stored_subjects(stream.config)
+            stream = link.origin
+        return None
+
+    def _origin(self, stream: Stream, path: str, name: str) -> Stream | None:
+        api = setting(stream.config, f"{path}.external.api")
+        if api.startswith("$JS."):
+            return None
+        is_external = bool(api) or name == stream.name
+        accounts = self._exporters(stream.account) if is_external else (stream.account,)
+        found = [each for account in accounts if (each := self._stream(account, name)) is not None]
+        return found[0] if len(found) == 1 else None
+
+    def _exporters_to(self, key: str) -> frozenset[str]:
+        """Return the accounts from which one imports; the Symphony account if that is unknown or if there are none."""
+        account = self._cluster.account(key)
+        imports = account.token.imports if account is not None else None
+        found = {each for each, _ in imports or ()} or {self._cluster.symphony_account or key}
+        return frozenset(found - {key})
+
+
+def is_replaced(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether a mirror has messages of a former origin, which was deleted and created again.
+
+    The mirror then waits for the sequence after its last one, and reports no lag.
+    """
+    created = origin.created_at - CLOCKS
+    # an origin that was restored from a backup, or that is a mirror, has older messages itself
+    is_older = origin.config.mirror is not None or 0 < origin.first_at < created
+    return bool(mirror.messages) and 0 < mirror.first_at < created and not is_older

@@ -1,0 +1,62 @@
+"""Remedies that deliver messages which a consumer has passed."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import Cluster, Iterator, Remedy, Risk, Seen
+
+from ..common.consumers import Reader, consumer_info
+from ..common.retention import setting
+from ..common.wording import account_words
+from .commands import nats, option
+from .recreating import recreate_consumer
+
+_RESETS = 4
+"""The API level from which on a server can reset a consumer (2.14)."""
+
+
+def deliver_again(cluster: Cluster, reader: Reader, first: str = "") -> Iterator[Remedy]:
+    """Yield alternative ways to deliver a stream from its first message. ``first`` is a sentence to put before each."""
+    consumer, retention = reader.consumer, setting(reader.stream.config, "retention")
+    login = f"Use credentials of account {account_words(cluster, consumer.account)}"
+    # a work queue has removed what was acknowledged
+    repeats = (
+        f" The client also gets the {'unfinished' if retention == 'workqueue' else 'acknowledged'} messages again."
+    )
+    if consumer.stream.startswith(("-", "@")):
+        yield Remedy(
+            f"{first}Create consumer {consumer.name} again by hand.{repeats} {login}", (consumer_info(consumer),)
+        )
+        return
+    if reader.delivery.policy == "all" and _can_reset(cluster):
+        options = ("--sequence", str(max(1, reader.state.first_sequence)), "-f")
+        yield Remedy(
+            f"{first}Reset consumer {consumer.name} to the first message of the stream.{repeats} {login}",
+            (
+                replace(
+                    nats("consumer", "reset", consumer.stream, name=consumer.name, options=options), version="0.4.0"
+                ),
+            ),
+            Risk.DISRUPTIVE,
+        )
+    # a stream with interest retention removes its messages together with their consumer
+    if reader.delivery.policy == "all" and retention != "interest":
+        yield Remedy(
+            f"{first}Delete consumer {consumer.name} and create it again with the same configuration. Restart its "
+            f"client if that does not reconnect.{repeats} {login}",
+            recreate_consumer(cluster, consumer),
+            Risk.DISRUPTIVE,
+        )
+    if retention != "workqueue":
+        filters = (word for each in reader.delivery.filters for word in option("--filter", each))
+        second = ("--pull", "--deliver", "all", "--ack", "explicit", "--defaults", *filters)
+        yield Remedy(
+            f"{first}Create a second consumer that starts at the first message, and process the missed messages "
+            f"from it. Delete it afterwards. {login}",
+            (nats("consumer", "add", consumer.stream, name=f"{consumer.name}-again", options=second),),
+        )
+
+
+def _can_reset(cluster: Cluster) -> bool:
+    """Tell whether all servers can: a replica of an older one does not know the operation."""
+    return all(isinstance(each.jetstream, Seen) and each.jetstream.value.api_level >= _RESETS for each in cluster.nodes)

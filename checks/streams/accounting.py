@@ -1,0 +1,384 @@
+"""Every message is accounted for: it waits for a consumer, is in flight, or is acknowledged."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Nats,
+    Remedy,
+    Same,
+    Seen,
+    Severity,
+    Stream,
+    StreamState,
+    check,
+    plural,
+    size_words,
+)
+
+from ..common.consumers import (
+    UNUSABLE,
+    Reader,
+    consumer_info,
+    consumer_key,
+    consumer_subject,
+    deliveries,
+    delivery_gaps,
+)
+from ..common.ongoing_complaints import duration
+from ..common.origins import Links
+from ..common.retention import (
+    NANOSECONDS,
+    led_state,
+    limit,
+    reached_limit,
+    refuses_when_full,
+    removes_acknowledged,
+    setting,
+)
+from ..common.streams import subject_of
+from ..common.subjects import selects_all, stored_subjects
+from ..common.wording import AT_RISK, account_words, by_server_name, listing, verb
+from ..remedies.commands import show
+from ..remedies.redelivery import deliver_again
+from ..remedies.scaling import edit_stream
+
+_CAUSES = (*UNUSABLE, *AT_RISK)
+
+_QUIET = 2.0
+"""Seconds without a change after which the responses of several servers describe the same state."""
+
+_LEAST_EXPECTED = 10
+"""Removed messages that a consumer with a filter probably selected, from which on it is reported."""
+
+
+@check(
+    "CO005",
+    name="messages-stuck",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM,),
+    explained_by=(*_CAUSES, Because("JS016", Same.SUBJECT)),
+    must_last=True,
+)
+def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterator[Finding | Gap]:
+    """A stream has messages that no consumer will deliver.
+
+    What it means: these messages are never processed. A consumer gave them up after max_deliver attempts, no consumer
+    selects their subject, or a consumer has passed them and they were not removed. They fill a work queue until it
+    refuses new messages.
+
+    How it is seen: a consumer with max_deliver has more redelivered messages than unacknowledged ones (JSZ). Or a work
+    queue or interest stream has more messages than its consumers have waiting and in flight. A work queue without any
+    consumer is reported when its first message is older than unread_seconds.
+
+    What else it could be: a client that gives up invalid messages on purpose, or a worker that was not started yet.
+
+    By hand: correct the client, then deliver the messages again. Raising max_deliver does not deliver them.
+
+    Verify: `nats consumer report STREAM` shows the messages as unprocessed, and then no longer.
+    """
+    gaps = tuple(delivery_gaps(cluster))
+    yield from gaps
+    readers = _by_stream(cluster)
+    before = _by_stream(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else {}
+    for key, own in readers.items():
+        stream, state = own[0].stream, own[0].state
+        # the hidden consumers of mirrors, and consumers without a leader, count too
+        is_complete = not gaps and len(own) >= state.consumers
+        stuck = _stuck(own, before.get(key, ()), cluster.observed_at) if is_complete else 0
+        if giving_up := [each for each in own if _given_up(each) or (stuck and _hides_given_up(each))]:
+            yield _given_up_finding(cluster, giving_up, stuck)
+        elif stuck and _selects_part(own):
+            yield _unselected(cluster, stream, state, own, stuck)
+        elif stuck:
+            yield _passed(cluster, own, stuck)
+    for stream in cluster.streams if not gaps else ():
+        idle = led_state(stream)
+        if (
+            idle is None
+            or idle.consumers
+            or not idle.messages
+            or not 0 < idle.first_at < cluster.observed_at - unread_seconds
+        ):
+            continue
+        if setting(stream.config, "retention") == "workqueue" and (stream.account, stream.name) not in readers:
+            yield _unselected(cluster, stream, idle, (), idle.messages)
+
+
+def _by_stream(cluster: Cluster) -> dict[tuple[str, str], list[Reader]]:
+    found: dict[tuple[str, str], dict[str, Reader]] = {}
+    for each in deliveries(cluster):
+        # during an election, two servers can report a consumer
+        found.setdefault((each.stream.account, each.stream.name), {})[each.consumer.name] = each
+    return {key: [own[name] for name in sorted(own)] for key, own in found.items()}
+
+
+def _given_up(reader: Reader) -> int:
+    """Return the least number of messages in the stream that used up max_deliver."""
+    delivery, state = reader.delivery, reader.state
+    passed = min(state.messages, delivery.sequence - state.first_sequence + 1)
+    return max(0, min(delivery.redelivered - reader.consumer.unacknowledged, passed)) if delivery.max_deliver else 0
+
+
+def _hides_given_up(reader: Reader) -> bool:
+    """Tell whether a consumer may have given up messages: with one attempt, the server does not count them."""
+    return reader.delivery.max_deliver == 1 and reader.delivery.sequence >= reader.state.first_sequence
+
+
+def _stuck(readers: Sequence[Reader], before: Sequence[Reader], now: float) -> int:
+    """Return the least number of messages of a work queue or interest stream that no consumer has to deliver.
+
+    The stream and its consumers are not read at the same instant, so their numbers alone prove nothing on a busy
+    stream. Its first message does, if it stays although no consumer is waiting for it.
+    """
+    state = readers[0].state
+    # schedules stay in a stream by design
+    if not state.messages or not removes_acknowledged(state.config) or setting(state.config, "allow_msg_schedules"):
+        return 0
+    surplus = state.messages - sum(each.consumer.waiting + each.consumer.unacknowledged for each in readers)
+    first = state.first_sequence
+    if all(first <= each.state.last_sequence and _is_past(each, first) for each in (*readers, *before)):
+        return max(1, surplus)
+    is_quiet = now - max(state.last_at, *(each.consumer.active_at for each in readers)) > _QUIET
+    return max(0, surplus) if is_quiet and all(each.state.messages == state.messages for each in before) else 0
+
+
+def _is_past(reader: Reader, sequence: int) -> bool:
+    """Tell whether a message is certainly neither waiting for a consumer nor in flight."""
+    consumer = reader.consumer
+    is_delivered = not consumer.waiting or reader.delivery.sequence >= sequence
+    return consumer.acknowledged >= sequence or (is_delivered and not consumer.unacknowledged)
+
+
+def _selects_part(readers: Sequence[Reader]) -> bool:
+    """Tell whether the filters of all consumers together may leave out a subject of their stream."""
+    filters = [one for each in readers for one in each.delivery.filters or (">",)]
+    return not selects_all(filters, stored_subjects(readers[0].stream.config))
+
+
+def _finding(cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[Reader], words: str) -> Finding:
+    """Return the parts that all findings of CO005 share. ``words`` is the cause, as a sentence."""
+    leader = by_server_name(cluster).get(state.leader)
+    nodes = tuple(sorted({each.node for each in readers})) or ((leader.name,) if leader else ())
+    is_blocked = refuses_when_full(stream.config) and reached_limit(state) is not None
+    return Finding(
+        title="",
+        detail=words + (" The stream is full and refuses new messages." if is_blocked else ""),
+        subject=subject_of(stream),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(
+                each.node,
+                f"JSZ, consumer {each.consumer.name}",
+                "each message is waiting, in flight or acknowledged",
+                f"{each.consumer.waiting:,} waiting, {each.consumer.unacknowledged:,} in flight, "
+                f"{each.delivery.redelivered:,} redelivered; the stream has {state.messages:,}",
+            )
+            for each in readers[:20]
+        )
+        or tuple(EvidenceEntry(node, "JSZ", "a consumer", "none") for node in nodes),
+        remedies=(),
+        severity=Severity.ERROR if is_blocked else None,
+    )
+
+
+def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck: int) -> Finding:
+    worst = max(readers, key=_given_up)
+    stream, count = worst.stream, _given_up(worst) or stuck
+    others = [each.consumer.name for each in readers if each is not worst]
+    words = (
+        f"The client did not acknowledge {verb(count, 'it', 'them')} in "
+        f"{plural(worst.delivery.max_deliver, 'attempt')} (max_deliver). The stream still has "
+        f"{verb(count, 'it', 'them')}, but there is no further delivery."
+    ) + (f" The same applies to {listing(others)}." if others else "")
+    return replace(
+        _finding(cluster, stream, worst.state, readers, words),
+        title=f"Consumer {worst.consumer.name} gave up {plural(count, 'message')} of stream {stream.name}",
+        remedies=tuple(deliver_again(cluster, worst, "Correct the client first, or it gives them up again. ")),
+    )
+
+
+def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[Reader], count: int) -> Finding:
+    filters = [one for each in readers for one in each.delivery.filters]
+    words = f"Its consumers select only {listing(filters)}." if readers else "The work queue has no consumer."
+    return replace(
+        _finding(cluster, stream, state, readers, f"{words} No client receives these messages."),
+        title=f"Stream {stream.name} has {plural(count, 'message')} that no consumer selects",
+        remedies=(
+            Remedy(
+                "List the subjects of the messages. Then start the client that processes them, or create a consumer "
+                "with these subjects as its filter. Use credentials of account "
+                f"{account_words(cluster, stream.account)}",
+                (show("stream", "subjects", name=stream.name),),
+            ),
+        ),
+    )
+
+
+def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
+    stream, state = readers[0].stream, readers[0].state
+    words = (
+        "They are neither waiting nor in flight. Either they were acknowledged and not removed, or a consumer skipped "
+        f"them. The stream begins at sequence {state.first_sequence}."
+    )
+    furthest = max(readers, key=lambda each: each.delivery.sequence)
+    return replace(
+        _finding(cluster, stream, state, readers, words),
+        title=f"Stream {stream.name} keeps {plural(count, 'message')} that its consumers have passed",
+        remedies=tuple(deliver_again(cluster, furthest, "Make sure that the client can process a message twice. ")),
+    )
+
+
+@check(
+    "CO006",
+    name="consumer-ahead",
+    severity=Severity.ERROR,
+    needs=(Kind.JETSTREAM,),
+    explained_by=_CAUSES,
+    must_last=True,
+)
+def consumer_ahead(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A consumer is ahead of its stream, so it skips new messages.
+
+    What it means: the consumer delivers nothing until the stream reaches its position, and never delivers the messages
+    before that. The stream lost its last messages, or was restored or created again, and the position was kept.
+
+    How it is seen: the last stream sequence that the consumer delivered is greater than the last sequence that the
+    stream has some seconds later (JSZ).
+
+    What else it could be: a consumer with a start sequence in the future, on purpose.
+
+    By hand: reset the consumer, or create it again. If its client stores a start sequence, correct that too.
+
+    Verify: `nats consumer info STREAM CONSUMER` shows a last delivered stream sequence that the stream has.
+    """
+    yield from delivery_gaps(cluster)
+    earlier = deliveries(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    before = {consumer_key(each.consumer): each.delivery.sequence for each in earlier}
+    for each in deliveries(cluster):
+        # a busy consumer is ahead of a state that was read before its own
+        last = max(each.state.last_sequence, each.delivery.stream_end)
+        consumer, position = each.consumer, each.delivery.sequence
+        if min(position, before.get(consumer_key(consumer), position)) <= last:
+            continue
+        yield Finding(
+            title=f"Consumer {consumer.name} is ahead of stream {consumer.stream} "
+            f"by {plural(position - last, 'message')}",
+            detail=f"It is at sequence {position}, and the stream ends at {last}. It will skip the next "
+            f"{plural(position - last, 'message')}, and may have skipped some already.",
+            subject=consumer_subject(consumer),
+            nodes=(each.node,),
+            evidence=(EvidenceEntry(each.node, "JSZ", f"a delivered sequence of at most {last}", str(position)),),
+            remedies=tuple(deliver_again(cluster, each)),
+        )
+
+
+@check(
+    "CO007",
+    name="messages-removed-unread",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM,),
+    explained_by=_CAUSES,
+    must_last=True,
+)
+def messages_removed_unread(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A limit of a stream removed messages before a durable consumer delivered them.
+
+    What it means: the client never gets these messages, and gets no error. It is stopped or too slow for the stream's
+    max_msgs, max_bytes or max_age.
+
+    How it is seen: the stream's first sequence is beyond the next one of the consumer, and the stream has max_age or
+    is full (JSZ). A consumer with a filter is reported if its share of the remaining messages suggests a loss. Streams
+    that replace older values of a subject, such as buckets, are not reported. The evidence is gone when the consumer
+    delivers its next message.
+
+    What else it could be: a client that needs only recent messages, or a consumer that is no longer used.
+
+    By hand: start the client or add workers, and raise the limit. Delete the consumer if no client needs it.
+
+    Verify: `nats consumer info STREAM CONSUMER` shows a last delivered stream sequence that the stream has.
+    """
+    yield from delivery_gaps(cluster)
+    links = Links(cluster)
+    mirrors: dict[tuple[str, str], list[Stream]] | None = None
+    for each in deliveries(cluster):
+        state = each.state
+        removed = state.first_sequence - 1 - each.delivery.sequence
+        key = _removing_limit(state) if removed > 0 and each.consumer.is_durable else None
+        if key is None:
+            continue
+        is_exact = selects_all(each.delivery.filters, links.subjects(each.stream))
+        if not is_exact and removed * each.consumer.waiting < _LEAST_EXPECTED * max(1, state.messages):
+            continue
+        mirrors = _mirrors(links) if mirrors is None else mirrors
+        copies = mirrors.get((each.stream.account, each.stream.name), ())
+        yield _removed(cluster, each, key, copies, is_exact=is_exact)
+
+
+def _removing_limit(state: StreamState) -> str | None:
+    """Return the limit that removes the first messages of a stream; ``None`` if newer messages replace them."""
+    config = state.config
+    if setting(config, "allow_rollup_hdrs") and config.name.startswith(("KV_", "OBJ_")):
+        return None
+    if setting(config, "max_msgs_per_subject").isdecimal():
+        return None
+    reached = None if refuses_when_full(config) else reached_limit(state)
+    return reached or ("max_age" if setting(config, "max_age") else None)
+
+
+def _mirrors(links: Links) -> dict[tuple[str, str], list[Stream]]:
+    found: dict[tuple[str, str], list[Stream]] = {}
+    for each in links:
+        if each.is_mirror:
+            found.setdefault((each.origin.account, each.origin.name), []).append(each.stream)
+    return found
+
+
+def _removed(cluster: Cluster, reader: Reader, key: str, mirrors: Sequence[Stream], *, is_exact: bool) -> Finding:
+    consumer, stream = reader.consumer, reader.stream
+    first, last = reader.delivery.sequence + 1, reader.state.first_sequence - 1
+    value = int(limit(stream.config, key))
+    shown = {"max_age": duration(value / NANOSECONDS), "max_bytes": size_words(value)}.get(key, f"{value:,}")
+    login = f"Use credentials of account {account_words(cluster, stream.account)}"
+    kept = [each for each in mirrors if each.state and each.state.messages and each.state.first_sequence <= last]
+    return Finding(
+        title=f"Stream {stream.name} removed {'' if is_exact else 'up to '}{plural(last - first + 1, 'message')} "
+        f"before consumer {consumer.name} delivered {verb(last - first + 1, 'it', 'them')}",
+        detail=f"Its limit {key} of {shown} removed the sequences {first} to {last}, so the client has lost them. "
+        f"{plural(consumer.waiting, 'message')} {verb(consumer.waiting, 'is', 'are')} still waiting.",
+        subject=consumer_subject(consumer),
+        nodes=(reader.node,),
+        evidence=(
+            EvidenceEntry(reader.node, "JSZ", f"a first sequence of at most {first}", str(reader.state.first_sequence)),
+        ),
+        remedies=(
+            Remedy(
+                f"Double {key}, so that the waiting messages stay. Then start the client, or add workers. {login}",
+                (_doubled(stream, key, value),),
+            ),
+            *(
+                Remedy(
+                    f"Read the removed messages from mirror {each.name}, which still has some or all of them. Use "
+                    f"credentials of account {account_words(cluster, each.account)}",
+                    (show("stream", "info", name=each.name),),
+                )
+                for each in kept[:1]
+            ),
+            Remedy(f"Check whether a client still uses the consumer. {login}", (consumer_info(consumer),)),
+        ),
+    )
+
+
+def _doubled(stream: Stream, key: str, value: int) -> Nats:
+    if key == "max_age":
+        return edit_stream(stream.name, stream.config, "--max-age", f"{-(-2 * value // NANOSECONDS)}s")
+    return edit_stream(stream.name, stream.config, f"--{key.replace('_', '-')}", 2 * value)

@@ -1,0 +1,281 @@
+"""A mirror holds what its origin holds, and a mirror or a source follows its origin."""
+
+from __future__ import annotations
+
+from math import inf
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Same,
+    Severity,
+    StreamConfig,
+    StreamState,
+    check,
+    known,
+    plural,
+)
+
+from ..common.clocks import is_young
+from ..common.ongoing_complaints import duration
+from ..common.origins import CLOCKS, DISCONNECTED, Link, Links, is_replaced
+from ..common.retention import (
+    LIMITS,
+    NANOSECONDS,
+    led_state,
+    limit,
+    reached_limit,
+    refuses_when_full,
+    removes_acknowledged,
+    setting,
+)
+from ..common.samples import states_before
+from ..common.streams import subject_of
+from ..common.subjects import selects_all
+from ..common.wording import AT_RISK, account_words, by_server_name
+from ..remedies.commands import show
+from ..remedies.mirrors import copy_again, expire_alike, purge_removed, reconnect
+
+_EXPIRY = 5.0
+"""Seconds by which two streams with the same max_age can remove a message apart."""
+
+_HEARD = 3.0
+"""Seconds since the last contact within which an origin is connected: it sends a heartbeat every second."""
+
+_BUCKETS = ("KV_", "OBJ_")
+
+
+@check(
+    "JS029",
+    name="mirror-differs",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM, Kind.SERVER),
+    explained_by=(Because("JS008", Same.SUBJECT), *DISCONNECTED, *AT_RISK, Because("SV002", Same.CLUSTER)),
+    must_last=True,
+)
+def mirror_differs(
+    cluster: Cluster, *, behind_seconds: float = 10.0, young_seconds: float = 45.0
+) -> Iterator[Finding | Gap]:
+    """A mirror has other messages than its origin, or a connected mirror or source does not follow it.
+
+    What it means: readers get removed or expired keys, or miss messages, although the stream reports no error. A
+    mirror copies what is written to its origin, not what is purged or expires there. The mirror of a bucket also
+    responds to reads of that bucket.
+
+    How it is seen: the numbers of messages or the last sequences of both differ in two samples, beyond what is in
+    transit (JSZ). A stream does not follow if it lacks a message for behind_seconds and makes no progress. Its leader
+    and that of the origin must be older than young_seconds. A mirror with other limits than its origin is an archive
+    or a cache and is not reported, except for a bucket whose keys expire.
+
+    What else it could be: a backup that keeps purged messages on purpose. Or delete markers that `nats kv compact`
+    removed from the origin, which readers do not see.
+
+    By hand: give the mirror the origin's max_age, purge it, or create it again. Let a stream that does not follow elect
+    a new leader.
+
+    Verify: `nats stream info STREAM` shows the same messages and sequences for the mirror and its origin.
+    """
+    yield from known(cluster, lambda node: node.jetstream)[1]
+    yield from known(cluster, lambda node: node.server)[1]
+    comparison = _Comparison(cluster, behind_seconds, young_seconds)
+    for link in comparison.links:
+        own, origin = led_state(link.stream), led_state(link.origin)
+        if own is None or origin is None:
+            continue
+        if link.is_mirror and (own.messages, own.last_sequence) == (origin.messages, origin.last_sequence):
+            continue
+        if (finding := comparison.judge(link, own, origin)) is not None:
+            yield finding
+
+
+class _Comparison:
+    """Compares streams with their origins. Their states were not read at the same instant."""
+
+    def __init__(self, cluster: Cluster, behind_seconds: float, young_seconds: float) -> None:
+        self.links = Links(cluster)
+        self._cluster = cluster
+        self._now = cluster.observed_at
+        self._nodes = by_server_name(cluster)
+        self._before = states_before(cluster)
+        self._behind_seconds = behind_seconds
+        self._young_seconds = young_seconds
+
+    def judge(self, link: Link, own: StreamState, origin: StreamState) -> Finding | None:
+        """Return the finding on one mirror or source."""
+        if removes_acknowledged(origin.config) or (link.is_mirror and is_replaced(own, origin)):
+            return None  # JS008 reports a replaced origin
+        if link.is_mirror and self._is_ahead(link, own, origin):
+            return self._ahead(link, own, origin)
+        is_whole = not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
+        if is_whole and self._is_stalled(link, own, origin):
+            return self._stalled(link, own, origin)
+        if not link.is_mirror or removes_acknowledged(own.config):
+            return None
+        if (count := self._surplus(own, origin)) > 0 and not _is_archive(own, origin):
+            return self._keeps(link, own, origin, count)
+        if is_whole and (count := self._surplus(origin, own)) > 0 and not _is_cache(own.config, origin.config):
+            return self._lacks(link, own, origin, count)
+        return None
+
+    def _is_ahead(self, link: Link, own: StreamState, origin: StreamState) -> bool:
+        before = self._before.get((own.account, own.config.name))
+        if before is not None:
+            return origin.last_sequence < min(before.last_sequence, own.last_sequence) and not link.has_start
+        # a message that was written between the two responses is newer than the origin's last one
+        is_in_transit = origin.last_at <= own.last_at > self._now - _HEARD
+        return origin.last_sequence < own.last_sequence and not link.has_start and not is_in_transit
+
+    def _surplus(self, one: StreamState, other: StreamState) -> int:
+        """Return the least number of messages that one stream has, and that the other has removed or skipped."""
+        age = limit(one.config, "max_age")
+        if age <= limit(other.config, "max_age") and one.first_at + age / NANOSECONDS < self._now + _EXPIRY:
+            return 0
+        if one.last_sequence < other.last_sequence and _can_shrink(other):
+            return 0
+        return one.messages - other.messages - max(0, one.last_sequence - other.last_sequence)
+
+    def _is_stalled(self, link: Link, own: StreamState, origin: StreamState) -> bool:
+        upstream = next((each for each in own.upstreams if each.name == link.origin.name), None)
+        if upstream is None or upstream.error or not 0 <= upstream.active <= _HEARD or not origin.messages:
+            return False  # JS008 reports a lost connection
+        if link.is_mirror:
+            behind = origin.last_sequence - own.last_sequence
+            exists = behind > origin.deleted or origin.messages > own.messages
+        else:
+            # a source has its own sequences, and stores a message with the time of its arrival
+            has_time = bool(own.messages and not removes_acknowledged(own.config)) or not own.last_sequence
+            behind, exists = has_time and origin.last_at > own.last_at + CLOCKS, not origin.deleted
+        is_recent = self._now - origin.last_at < self._behind_seconds
+        # the origin's last message may have been deleted before it was copied
+        if behind <= 0 or not (exists or is_recent or upstream.lag):
+            return False
+        before = self._before.get((own.account, own.config.name), own)
+        return (
+            (not is_recent or origin.last_at - own.last_at > 3 * self._behind_seconds)
+            and before.last_sequence == own.last_sequence
+            and not (refuses_when_full(own.config) and reached_limit(own))
+            and not (self._is_young(own) or self._is_young(origin))
+        )
+
+    def _is_young(self, state: StreamState) -> bool:
+        node = self._nodes.get(state.leader)
+        is_new = self._now - max(state.created_at, state.led_since) < self._young_seconds
+        return is_new or (node is not None and is_young(self._cluster, node.name, self._young_seconds))
+
+    def _finding(self, link: Link, own: StreamState, origin: StreamState, what: str, detail: str) -> Finding:
+        node = self._nodes.get(own.leader)
+        nodes = (node.name,) if node is not None else tuple(sorted(link.stream.listed_by))
+        kind = "Mirror" if link.is_mirror else "Stream"
+        return Finding(
+            title=f"{kind} {link.stream.name} of {account_words(self._cluster, own.account)} {what}",
+            detail=detail,
+            subject=subject_of(link.stream),
+            nodes=nodes,
+            evidence=tuple(
+                EvidenceEntry(each, "JSZ", f"as {link.origin.name}: {_content(origin)}", _content(own))
+                for each in nodes
+            ),
+            remedies=(copy_again(self._cluster, link.stream, link.origin),) if link.is_mirror else (),
+        )
+
+    def _ahead(self, link: Link, own: StreamState, origin: StreamState) -> Finding:
+        count = plural(own.last_sequence - origin.last_sequence, "message")
+        detail = (
+            f"The origin lost its last messages, or was restored or created again. The mirror will skip the next "
+            f"{count}, and may have the only copy of the lost ones."
+        )
+        return replace(
+            self._finding(link, own, origin, f"is ahead of its origin {link.origin.name} by {count}", detail),
+            decision=f"Decide whether {link.origin.name} needs the messages that only its mirror has",
+        )
+
+    def _keeps(self, link: Link, own: StreamState, origin: StreamState, count: int) -> Finding:
+        cluster, name, age = self._cluster, link.origin.name, limit(origin.config, "max_age")
+        readers = (
+            f"Reads of {name} can return them too" if setting(own.config, "mirror_direct") else "Its readers get them"
+        )
+        has_expired = limit(own.config, "max_age") > age
+        cause = (
+            f"They expired there after {duration(age / NANOSECONDS)}"
+            if has_expired
+            else "They were purged or deleted there"
+        )
+        what = f"keeps {plural(count, 'message')} that its origin {name} has removed"
+        found = self._finding(link, own, origin, what, f"{cause}. {readers}.")
+        if has_expired:
+            return replace(found, remedies=(expire_alike(cluster, link.stream, link.origin),))
+        # a purge helps only with messages before the origin's first one
+        if origin.first_sequence - own.first_sequence >= count and not setting(own.config, "deny_purge"):
+            purge = purge_removed(cluster, link.stream, link.origin, origin.first_sequence)
+            return replace(found, remedies=(purge, *found.remedies))
+        return found
+
+    def _lacks(self, link: Link, own: StreamState, origin: StreamState, count: int) -> Finding:
+        what = f"lacks {plural(count, 'message')} of its origin {link.origin.name}"
+        return self._finding(link, own, origin, what, "It has passed their sequences, and does not copy them again.")
+
+    def _stalled(self, link: Link, own: StreamState, origin: StreamState) -> Finding:
+        name = link.origin.name
+        if not link.is_mirror and 0 < own.last_at < origin.created_at - CLOCKS < origin.first_at:
+            detail = "The source waits for the sequence after the last one of the former stream."
+            what = f"lacks {plural(origin.messages, 'message')} of its source {name}, which was created again"
+            title = f"Copy the messages of {name} by hand, or create {link.stream.name} again"
+            remedy = Remedy(title, (show("stream", "info", name=link.stream.name),))
+            return replace(self._finding(link, own, origin, what, detail), remedies=(remedy,))
+        lag = max(each.lag for each in own.upstreams if each.name == name)
+        behind = origin.last_sequence - own.last_sequence if link.is_mirror else lag
+        what = f"does not follow {name}" + (f": behind by {plural(behind, 'message')}" if behind else "")
+        found = self._finding(link, own, origin, what, "It is connected and reports no error, but stores nothing new.")
+        if own.replicas:
+            return replace(found, remedies=(reconnect(self._cluster, link.stream),))
+        check_it = Remedy(
+            "Check the log of its node for errors of this stream", (show("stream", "info", name=link.stream.name),)
+        )
+        return replace(found, remedies=found.remedies or (check_it,))
+
+
+def _can_shrink(state: StreamState) -> bool:
+    """Tell whether one new message can remove several: by a rollup, or by its size."""
+    config = state.config
+    has_rollups = bool(setting(config, "allow_rollup_hdrs")) and limit(config, "max_msgs_per_subject") > 1
+    return has_rollups or (not refuses_when_full(config) and limit(config, "max_bytes") < inf)
+
+
+def _removing_limits(config: StreamConfig) -> dict[str, float]:
+    """Return the limits at which a stream removes messages."""
+    is_refusing = refuses_when_full(config)
+    return {key: inf if is_refusing and key in {"max_msgs", "max_bytes"} else limit(config, key) for key in LIMITS}
+
+
+def _is_archive(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether a mirror keeps more than its origin by design, or keeps only what readers do not see."""
+    config = origin.config
+    own = _removing_limits(mirror.config)
+    wider = {key for key, value in _removing_limits(config).items() if own[key] > value}
+    is_bucket = config.name.startswith(_BUCKETS)
+    if setting(config, "subject_delete_marker_ttl"):
+        return True  # a marker replaces each removed key, and stays in the mirror
+    if is_bucket and "max_age" in wider:
+        return False
+    # a TTL of single messages passes at different moments, and the chunks of a deleted object are never read
+    has_ttls = setting(config, "allow_msg_ttl") and (not is_bucket or setting(mirror.config, "allow_msg_ttl"))
+    return bool(wider or has_ttls or (config.name.startswith("OBJ_") and origin.messages))
+
+
+def _is_cache(mirror: StreamConfig, origin: StreamConfig) -> bool:
+    """Tell whether a mirror keeps less than its origin by design."""
+    theirs = _removing_limits(origin)
+    is_narrower = any(value < theirs[key] for key, value in _removing_limits(mirror).items())
+    is_merging = any(path.endswith(".dest") for path, _ in mirror.settings)
+    return is_narrower or is_merging or bool(setting(mirror, "allow_msg_ttl"))
+
+
+def _content(state: StreamState) -> str:
+    return f"{plural(state.messages, 'message')}, sequences {state.first_sequence} to {state.last_sequence}"

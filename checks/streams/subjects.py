@@ -1,0 +1,230 @@
+"""Subjects that must fit together: those of streams, of filters and of services."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Remedy,
+    Responder,
+    Risk,
+    Severity,
+    Stream,
+    check,
+    known,
+    plural,
+)
+
+from ..common.consumers import Reader, consumer_info, consumer_subject, deliveries, delivery_gaps
+from ..common.origins import Link, Links
+from ..common.retention import setting
+from ..common.streams import members_of, subject_of
+from ..common.subjects import overlap, own_subjects
+from ..common.wording import account_words, listing, verb
+from ..remedies.commands import nats, show
+from ..remedies.nats_versions import keeping_settings
+
+_OF_SYMPHONY = "cirata.services.>"
+"""Symphony responds on these subjects in every account, through an import."""
+
+_MOST_NAMED = 20
+
+
+@check("JS027", name="stream-takes-requests", severity=Severity.WARNING, needs=(Kind.JETSTREAM,))
+def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A stream acknowledges the requests of a service, so callers get the wrong response.
+
+    What it means: a stream responds to every message on its subjects that has a reply subject. Callers take the first
+    response, and often get `{"stream": ..., "seq": ...}` instead of the response of the service.
+
+    How it is seen: a stream without no_ack has subjects that a service of the same account subscribes to (CONNZ). A
+    service is a queue subscription of the NATS service API or in Symphony's subjects: an error. Or it is a client that
+    publishes a message for each one that it receives: a warning. Symphony's own services count in every account.
+
+    What else it could be: a client that reads the stream's subjects without a consumer, and publishes results.
+
+    By hand: set no_ack on a stream that only records the traffic. Otherwise give the stream other subjects.
+
+    Verify: `nats request SUBJECT ''` returns the response of the service.
+    """
+    servers, gaps = known(cluster, lambda node: node.jetstream)
+    yield from gaps
+    services: dict[str, dict[str, list[tuple[str, Responder]]]] = {}
+    unknown = []
+    for node, seen in sorted(servers.items()):
+        found = seen.value.responders
+        if (lacking := found if isinstance(found, Missing) else found.lacking) is not None:
+            unknown.append(Gap(node, lacking))
+        for each in () if isinstance(found, Missing) else found.value:
+            services.setdefault(each.account, {}).setdefault(each.subject.partition(".")[0], []).append((node, each))
+    # the subjects of buckets are reserved for them
+    for stream in (each for each in cluster.streams if not each.name.startswith(("KV_", "OBJ_", "$"))):
+        subjects = own_subjects(stream.config)
+        if not subjects or setting(stream.config, "no_ack"):
+            continue
+        yield from unknown
+        unknown.clear()
+        taken = _taken(subjects, services.get(stream.account, {}))
+        if taken or any(overlap(each, _OF_SYMPHONY) and each.startswith("cirata.") for each in subjects):
+            yield _takes_requests(cluster, stream, taken)
+
+
+def _taken(subjects: Sequence[str], services: dict[str, list[tuple[str, Responder]]]) -> list[tuple[str, Responder]]:
+    """Return the services on some subjects, with their nodes. ``services`` are by the first token of their subject."""
+    found: dict[tuple[str, Responder], None] = {}
+    for subject in subjects:
+        first = subject.partition(".")[0]
+        # a subscription that begins with a wildcard is that of a bridge or a monitor
+        for token in services.keys() - {"*", ">"} if first in {"*", ">"} else (first,):
+            found |= dict.fromkeys(each for each in services.get(token, ()) if overlap(subject, each[1].subject))
+    return sorted(found, key=lambda each: (each[1].subject, each[0], each[1].client))
+
+
+def _takes_requests(cluster: Cluster, stream: Stream, taken: Sequence[tuple[str, Responder]]) -> Finding:
+    subjects = list(dict.fromkeys(each.subject for _, each in taken)) or [_OF_SYMPHONY]
+    login = f"Use credentials of account {account_words(cluster, stream.account)}"
+    nodes = members_of(cluster, stream) or tuple(sorted(stream.listed_by))
+    return Finding(
+        title=f"Stream {stream.name} acknowledges requests to the service on {listing(subjects, 2)}",
+        detail="Callers can get the acknowledgement of the stream instead of the response of the service.",
+        subject=subject_of(stream),
+        nodes=nodes,
+        evidence=(
+            *(
+                EvidenceEntry(node, "JSZ", "no_ack, or other subjects", listing(own_subjects(stream.config)))
+                for node in nodes[:1]
+            ),
+            *(
+                EvidenceEntry(
+                    node, "CONNZ", "no service", f"client {each.client or 'without a name'} responds on {each.subject}"
+                )
+                for node, each in taken[:_MOST_NAMED]
+            ),
+        ),
+        remedies=(
+            Remedy(
+                "If the stream only records this traffic, turn off its acknowledgements. It continues to record, but "
+                f"clients that publish to it with JetStream would time out. {login}",
+                (
+                    keeping_settings(
+                        nats("stream", "edit", name=stream.name, options=("--no-ack", "-f")), stream.config
+                    ),
+                ),
+                Risk.DISRUPTIVE,
+            ),
+            Remedy(
+                f"Otherwise change the subjects of the stream, so that they leave out those of the service. {login}",
+                (show("stream", "info", name=stream.name),),
+            ),
+        ),
+        severity=Severity.ERROR if not taken or any(each.is_declared for _, each in taken) else None,
+    )
+
+
+@check("JS028", name="filter-matches-nothing", severity=Severity.WARNING, needs=(Kind.JETSTREAM,))
+def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The filter of a consumer, a mirror or a source matches no subject of the stream that it reads.
+
+    What it means: no message arrives through this filter, and nothing reports an error. The filter has a typing error,
+    or the subjects of the stream were changed.
+
+    How it is seen: the filter overlaps none of the stream's subjects, after its subject transform (JSZ). A mirror has
+    the subjects of its origin. The subjects of a stream with sources are unknown. A consumer is not reported while it
+    still delivers older messages and has no other filter.
+
+    What else it could be: subjects that will be added to the stream later.
+
+    By hand: correct the filter, or add its subject to the stream.
+
+    Verify: `nats consumer info STREAM CONSUMER` or `nats stream info STREAM` shows that messages arrive.
+    """
+    yield from delivery_gaps(cluster)
+    links = Links(cluster)
+
+    @cache
+    def subjects_of(account: str, name: str) -> tuple[str, ...] | None:
+        stream = cluster.stream(account, name)
+        return links.subjects(stream) if stream is not None else None
+
+    for reader in deliveries(cluster):
+        consumer, filters = reader.consumer, reader.delivery.filters
+        subjects = subjects_of(consumer.account, consumer.stream) if filters else None
+        unmatched = _unmatched(filters, subjects)
+        is_draining = len(unmatched) == len(filters) and (consumer.waiting or consumer.unacknowledged)
+        if unmatched and not is_draining:
+            yield _of_consumer(cluster, reader, unmatched, subjects or ())
+    for stream in cluster.streams:
+        if (stream.config.mirror is None and not stream.config.sources) or not _has_filters(stream):
+            continue
+        for link in links.of(stream):
+            subjects = subjects_of(link.origin.account, link.origin.name)
+            if unmatched := _unmatched(link.filters, subjects):
+                yield _of_link(cluster, link, unmatched, subjects or ())
+
+
+def _has_filters(stream: Stream) -> bool:
+    return any(path.endswith((".filter_subject", ".src")) for path, _ in stream.config.settings)
+
+
+def _unmatched(filters: Sequence[str], subjects: Sequence[str] | None) -> list[str]:
+    return [one for one in filters if not any(overlap(one, each) for each in subjects)] if subjects else []
+
+
+def _mismatch(filters: Sequence[str], stream: Stream, subjects: Sequence[str]) -> str:
+    count = stream.state.messages if stream.state is not None else 0
+    return (
+        f"No new message can arrive through {verb(len(filters), 'this filter', 'these filters')}. {stream.name} has "
+        f"{plural(count, 'message')}, and the subjects {listing(subjects)}."
+    )
+
+
+def _of_consumer(cluster: Cluster, reader: Reader, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
+    consumer = reader.consumer
+    return Finding(
+        title=f"Consumer {consumer.name} filters {listing(filters, 2)}, which stream {consumer.stream} does not store",
+        detail=_mismatch(filters, reader.stream, subjects),
+        subject=consumer_subject(consumer),
+        nodes=(reader.node,),
+        evidence=(EvidenceEntry(reader.node, "JSZ", f"a filter within {listing(subjects)}", listing(filters)),),
+        remedies=(
+            Remedy(
+                "Correct the filter in the client, and create the consumer again so that it delivers the earlier "
+                "messages. If the filter is right, add its subject to the stream. Use credentials of account "
+                f"{account_words(cluster, consumer.account)}",
+                (consumer_info(consumer), show("stream", "subjects", name=consumer.stream)),
+            ),
+        ),
+    )
+
+
+def _of_link(cluster: Cluster, link: Link, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
+    stream, kind = link.stream, "mirror" if link.is_mirror else "source"
+    nodes = members_of(cluster, stream) or tuple(sorted(stream.listed_by))
+    change = "Create the mirror again with the right filter" if link.is_mirror else "Correct the filter of the source"
+    return Finding(
+        title=f"Stream {stream.name} copies {listing(filters, 2)}, which its origin {link.origin.name} does not store",
+        detail=_mismatch(filters, link.origin, subjects),
+        subject=subject_of(stream),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(
+                node, f"JSZ, {kind} {link.origin.name}", f"a filter within {listing(subjects)}", listing(filters)
+            )
+            for node in nodes[:1]
+        ),
+        remedies=(
+            Remedy(
+                f"{change}, or add its subject to {link.origin.name}. Use credentials of account "
+                f"{account_words(cluster, stream.account)}",
+                (show("stream", "info", name=stream.name),),
+            ),
+        ),
+    )

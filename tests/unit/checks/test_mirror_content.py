@@ -1,0 +1,111 @@
+"""JS029: a mirror holds what its origin holds, and a mirror or a source follows its origin."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from symphony_doctor.api import Cluster, UpstreamState
+from symphony_doctor.lab import buckets
+from symphony_doctor.testing import NOW, healthy
+
+from .judging import only, silent
+from .message_flows import SECOND, having, sampled, stream
+
+MIRROR = {"mirror": {"name": "LOG"}}
+SOURCE = {"sources": [{"name": "LOG"}]}
+HOUR = {"max_age": 3600 * SECOND}
+
+
+def pair(origin: tuple[int, int], copy: tuple[int, int], config: dict[str, Any] = MIRROR, **state: Any) -> Cluster:
+    return having(stream("LOG", *origin), stream("COPY", *copy, config, **state))
+
+
+def bucket(origin: dict[str, Any], mirror: dict[str, Any]) -> Cluster:
+    """Return an empty bucket, and a mirror that has five keys."""
+    config = buckets.bucket_config("KV_a", 3) | {"retention": "limits", "max_msgs": -1, "max_consumers": -1}
+    copy = config | {"name": "KV_b", "subjects": [], "mirror": {"name": "KV_a"}, "mirror_direct": True}
+    return having(stream("KV_a", 6, 5, config | origin), stream("KV_b", 1, 5, copy | mirror))
+
+
+def test_js029_absent() -> None:
+    assert silent("JS029", healthy())
+    assert silent("JS029", pair((1, 9), (1, 9)))
+
+
+@pytest.mark.parametrize(
+    ("mirror", "command"),
+    [
+        ({}, "nats kv edit b --ttl 8s --metadata _nats.req.level=0"),
+        ({"max_consumers": 5}, "nats stream edit KV_b --max-age 8s -f --dupe-window 8s"),
+        ({"metadata": {"owner": "x"}}, "nats stream edit KV_b --max-age 8s -f --dupe-window 8s"),
+    ],
+    ids=["as the kv command made it", "a setting that it would reset", "metadata that it would replace"],
+)
+def test_js029_fault_expired_keys(mirror: dict[str, Any], command: str) -> None:
+    finding = only("JS029", bucket({"max_age": 8 * SECOND}, mirror))
+    assert finding.detail == "They expired there after 8 s. Reads of KV_a can return them too."
+    assert finding.remedies[0].lines[-1] == command
+
+
+def test_js029_fault_a_purge_while_clients_write() -> None:
+    """The mirror is three messages behind."""
+    finding = only("JS029", pair((51, 100), (1, 97), last_at=NOW, upstreams=()))
+    assert finding.title.endswith("keeps 47 messages that its origin LOG has removed")
+    assert finding.remedies[0].lines == ("""nats req '$JS.API.STREAM.PURGE.COPY' '{"seq":51}'""",)
+
+
+def test_js029_fault_a_mirror_on_disk_is_saved_before_it_is_deleted() -> None:
+    (remedy,) = only("JS029", pair((51, 100), (1, 100), MIRROR | {"deny_purge": True})).remedies
+    script = "\n".join(remedy.lines)
+    assert 0 <= script.index("stream backup") < script.index("grep -q") < script.index("stream rm")
+
+
+@pytest.mark.parametrize(
+    ("cluster", "words"),
+    [
+        (pair((1, 9), (1, 9), messages=6), "lacks 3 messages of its origin LOG"),
+        (pair((1, 9), (1, 12)), "is ahead of its origin LOG by 3 messages"),
+        (pair((1, 9), (1, 5)), "does not follow LOG: behind by 4 messages"),
+        (pair((1, 9), (1, 5), SOURCE, last_at=NOW - 350), "does not follow LOG"),
+        (
+            having(stream("LOG", 1, 3, created_at=NOW - 410), stream("COPY", 1, 50, SOURCE, last_at=NOW - 900)),
+            "lacks 3 messages of its source LOG, which was created again",
+        ),
+        (
+            having(stream("LOG", 1, 900, last_at=NOW), stream("COPY", 1, 5, MIRROR)),
+            "does not follow LOG: behind by 895 messages",
+        ),
+    ],
+)
+def test_js029_fault_it_has_not_all_messages(cluster: Cluster, words: str) -> None:
+    assert only("JS029", cluster).title.endswith(words)
+    assert only("JS029", sampled(cluster, cluster)).title.endswith(words)
+
+
+NEAR_MISSES = {
+    "in transit": having(stream("LOG", 1, 9, last_at=NOW), stream("COPY", 1, 5, MIRROR, last_at=NOW - 1)),
+    "read after its origin": pair((1, 9), (1, 12), last_at=NOW),
+    "read after its origin twice": sampled(pair((1, 9), (1, 12)), pair((1, 50), (1, 53))),
+    "catching up": sampled(pair((1, 900), (1, 5)), pair((1, 900), (1, 400))),
+    "a new leader": pair((1, 9), (1, 5), led_since=NOW - 5),
+    "disconnected": pair((1, 9), (1, 5), upstreams=(UpstreamState("LOG", 0, 30.0, None),)),
+    "a filter": pair((1, 9), (2, 5), {"mirror": {"name": "LOG", "filter_subject": "LOG.a"}}),
+    "a later start": pair((1, 9), (5, 9), {"mirror": {"name": "LOG", "opt_start_seq": 5}}),
+    "a cache": pair((1, 9), (8, 9), MIRROR | {"max_msgs": 2}),
+    "full": pair((1, 9), (1, 2), MIRROR | {"max_msgs": 2, "discard": "new"}),
+    "an archive": having(stream("LOG", 8, 9, HOUR), stream("COPY", 1, 9, MIRROR)),
+    "of a work queue": having(stream("LOG", 8, 9, {"retention": "workqueue"}), stream("COPY", 1, 9, MIRROR)),
+    "about to expire": having(stream("LOG", 3, 9, HOUR), stream("COPY", 1, 9, MIRROR | HOUR, first_at=NOW - 3600)),
+    "the last message was deleted": having(stream("LOG", 1, 9, messages=8), stream("COPY", 1, 8, MIRROR)),
+    "a longer history": bucket({}, {"max_msgs_per_subject": 10}),
+    "markers": bucket({"max_age": SECOND, "subject_delete_marker_ttl": SECOND}, {}),
+    "a source that follows": pair((1, 9), (1, 70), SOURCE),
+    "another domain": pair((1, 9), (1, 70), {"mirror": {"name": "LOG", "external": {"api": "$JS.hub.API"}}}),
+}
+
+
+@pytest.mark.parametrize("name", NEAR_MISSES)
+def test_js029_near_miss(name: str) -> None:
+    assert silent("JS029", NEAR_MISSES[name])

@@ -1,0 +1,131 @@
+"""JS027 and JS028: the subjects of streams against those of services and filters."""
+
+from __future__ import annotations
+
+from itertools import product
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+from symphony_doctor.checks.common.subjects import covers, overlap
+
+from symphony_doctor.api import Cluster, Delivery, Missing, Reason, Responder, Seen, Severity
+from symphony_doctor.bundles.pseudonyms import Pseudonyms
+from symphony_doctor.testing import SYMPHONY, USER, changed, healthy
+
+from .judging import jetstream_of, only, silent, skipped
+from .message_flows import consumer, having, stream
+
+PRICES = Responder(USER, "shop.prices.*", "pricing", is_declared=True)
+
+
+def test_overlap_and_covers_agree_with_all_short_subjects() -> None:
+    subjects = [each for size in range(1, 5) for each in product("abc", repeat=size)]
+    patterns = [each for size in range(1, 4) for each in product("ab*>", repeat=size) if ">" not in each[:-1]]
+
+    def matches(pattern: tuple[str, ...], subject: tuple[str, ...]) -> bool:
+        fits = len(subject) >= len(pattern) if pattern[-1] == ">" else len(subject) == len(pattern)
+        return fits and all(one in {"*", ">", other} for one, other in zip(pattern, subject, strict=False))
+
+    matched = {".".join(each): {one for one in subjects if matches(each, one)} for each in patterns}
+    for one, other in product(matched, repeat=2):
+        assert overlap(one, other) is bool(matched[one] & matched[other]), (one, other)
+        assert covers(one, other) is (matched[one] >= matched[other]), (one, other)
+
+
+def test_js027_absent() -> None:
+    assert silent("JS027", having(stream("ORDERS", 1, 5), PRICES))
+
+
+@pytest.mark.parametrize("subject", ["shop.>", "*.prices.eu"])
+def test_js027_fault_a_stream_on_the_subject_of_a_service(subject: str) -> None:
+    finding = only("JS027", having(stream("AUDIT", 1, 5, {"subjects": [subject]}), PRICES))
+    assert finding.title == "Stream AUDIT acknowledges requests to the service on shop.prices.*"
+    assert (finding.severity, finding.remedies[0].lines) == (Severity.ERROR, ("nats stream edit AUDIT --no-ack -f",))
+
+
+def test_js027_fault_the_services_of_symphony_are_in_another_account() -> None:
+    assert "cirata.services.>" in only("JS027", having(stream("AUDIT", 1, 5, {"subjects": ["cirata.>"]}))).title
+
+
+@pytest.mark.parametrize(
+    ("config", "service"),
+    [
+        ({"subjects": ["shop.>"], "no_ack": True}, PRICES),
+        ({"subjects": ["shop.>"]}, replace(PRICES, account=SYMPHONY)),
+        ({"subjects": ["shop.prices"]}, PRICES),
+        ({"subjects": ["shop.>"]}, replace(PRICES, subject=">", is_declared=False)),
+    ],
+    ids=["it only records", "another account", "one token less", "a bridge"],
+)
+def test_js027_near_miss(config: dict[str, Any], service: Responder) -> None:
+    assert silent("JS027", having(stream("AUDIT", 1, 5, config), service))
+
+
+def test_js027_unknown_clients_matter_only_if_a_stream_could_take_requests() -> None:
+    def unknown(cluster: Cluster) -> Cluster:
+        found = replace(jetstream_of(cluster, "node2"), responders=Missing.of(Reason.REQUEST_TIMED_OUT, "CONNZ"))
+        return changed(cluster, "node2", jetstream=Seen(found, "JSZ"))
+
+    assert "CONNZ" in skipped("JS027", unknown(having(stream("ORDERS", 1, 5))))
+    assert silent("JS027", unknown(healthy()))
+
+
+def filtering(config: dict[str, Any], *filters: str, waiting: int = 0) -> Cluster:
+    reader = consumer("sale", Delivery(0, filters=filters), waiting=waiting)
+    return having(stream("sale", 1, 5, config), stream("EU", 1, 5), reader)
+
+
+def test_js028_absent() -> None:
+    assert silent("JS028", filtering({}, "sale.*.paid"))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "unmatched"),
+    [
+        (filtering({}, "sales.>"), "sales.>"),
+        (filtering({}, "sale.eu", "sael.us", waiting=3), "sael.us"),
+        (filtering({"mirror": {"name": "EU"}}, "sale.>"), "sale.>"),
+        (filtering({"subject_transform": {"src": "sale.>", "dest": "new.>"}}, "sale.>"), "sale.>"),
+    ],
+    ids=["a typing error", "one of two", "a mirror has the subjects of its origin", "transformed subjects"],
+)
+def test_js028_fault_the_filter_of_a_consumer(cluster: Cluster, unmatched: str) -> None:
+    assert only("JS028", cluster).title == f"Consumer worker filters {unmatched}, which stream sale does not store"
+
+
+@pytest.mark.parametrize(
+    "config",
+    [
+        {"mirror": {"name": "EU", "filter_subject": "US.>"}},
+        {"sources": [{"name": "EU", "subject_transforms": [{"src": "US.>", "dest": "all.>"}]}]},
+    ],
+)
+def test_js028_fault_the_filter_of_a_mirror_or_source(config: dict[str, Any]) -> None:
+    assert only("JS028", filtering(config)).title == "Stream sale copies US.>, which its origin EU does not store"
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        filtering({}, "old.>", waiting=3),
+        filtering({"sources": [{"name": "EU"}], "subjects": ["sale.>"]}, "EU.>"),
+        filtering({"mirror": {"name": "EU"}}, "EU.paid"),
+        filtering({"mirror": {"name": "EU", "subject_transforms": [{"src": "EU.>", "dest": "x.>"}]}}, "x.paid"),
+        filtering({"mirror": {"name": "EU", "filter_subject": "US.>", "external": {"api": "$JS.hub.API"}}}, "US.a"),
+        filtering({"subject_transform": {"src": "sale.*", "dest": "p.{{partition(3,1)}}.$1"}}, "p.2.*"),
+        filtering({"subject_transform": {"src": "sale.*", "dest": "p.{{split(1,-)}}"}}, "p.a.b"),
+        filtering({"mirror": {"name": "sale"}}, "a"),
+    ],
+    ids=["older messages", "sources", "mirror", "its transform", "another domain", "partitions", "split", "a circle"],
+)
+def test_js028_near_miss(cluster: Cluster) -> None:
+    assert silent("JS028", cluster)
+
+
+@pytest.mark.parametrize("subject", ["sale", "sales", "presale", "sale_eu"])
+def test_js028_near_miss_pseudonyms_keep_filters_and_subjects_alike(subject: str) -> None:
+    cluster = filtering({"subjects": [f"{subject}.>"]}, f"{subject}.paid")
+    anonymous = Pseudonyms(bytes(32), cluster).of(cluster)
+    assert "sale" not in {each.name for each in anonymous.streams}
+    assert silent("JS028", anonymous)
