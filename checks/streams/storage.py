@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from heapq import nlargest
+
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -11,6 +13,7 @@ from symphony_doctor.api import (
     Finding,
     Gap,
     Inspect,
+    Iterable,
     Iterator,
     JetStream,
     Kind,
@@ -61,7 +64,8 @@ def storage_nearly_full(
     compares the size of a stream with max_bytes or max_msgs if the stream discards new messages. It compares the
     storage of an account, all replicas together, with the limits of its JWT, except for limits by tier. It reports the
     file system of a storage directory with less than least_free_bytes of free space, or room for fewer than
-    least_free_files more files (inodes). At full_percent or more, the finding is an error.
+    least_free_files more files (inodes). At full_percent or more, the finding is an error. It names the largest
+    streams.
 
     What else it could be: the storage directory is a copy on the disk of another machine.
 
@@ -77,7 +81,7 @@ def storage_nearly_full(
     yield from gaps
     yield from _accounts(cluster, most_percent, full_percent)
     for node, jetstream in sorted(servers.items()):
-        yield from _limits(node, jetstream, most_percent, full_percent)
+        yield from _limits(cluster, node, jetstream, most_percent, full_percent)
     for stream in cluster.streams:
         if stream.state is not None and stream.by_leader and '"new"' in dict(stream.config.settings).get("discard", ""):
             yield from _stream(cluster, stream, stream.state, most_percent, full_percent)
@@ -88,7 +92,9 @@ def storage_nearly_full(
         if fatal is not None and fatal.reason is FatalReason.DISK:
             continue  # the checks on nodes that are down name it as the reason
         if disk is not None and disk.used_percent >= most_percent and disk.free < least_free_bytes:
-            yield _disk(node, store.value.path, disk, full_percent)
+            held = servers[node].value.streams if node in servers else ()
+            largest = _largest(cluster, (each for each in held if each.config.is_file), disk.size - disk.free)
+            yield _disk(node, store.value.path, disk, full_percent, largest)
         elif disk is not None and disk.used_files_percent >= most_percent and disk.free_files < least_free_files:
             yield _files(node, store.value.path, disk, full_percent)
 
@@ -101,7 +107,37 @@ _REACHED = 99.5
 """Percent of a limit where the next write fails: the server then stops the replica that it was for."""
 
 
-def _limits(node: str, seen: Seen[JetStream], most: float, full: float) -> Iterator[Finding]:
+_FIND_LARGEST = Remedy(
+    "Find the accounts and streams that use the most space, with system-account credentials",
+    (REPORT_JETSTREAM, report("accounts")),
+)
+_LIMIT_STREAM = Remedy("Set max_bytes or max_age on the largest stream, if its oldest messages may be deleted", ())
+
+_MOST_NAMED = 3
+_NOTABLE = 0.05
+"""The share of the used space from which on a stream is named."""
+
+
+def _largest(cluster: Cluster, streams: Iterable[StreamState], used: int, *, all_replicas: bool = False) -> str:
+    """Return a sentence, after a space, on the streams that take most of the used bytes; empty if none stands out."""
+
+    def size(state: StreamState) -> int:
+        return state.stored_bytes * (state.config.num_replicas if all_replicas else 1)
+
+    parts = []
+    for state in nlargest(_MOST_NAMED, streams, key=size):
+        if used > 0 and size(state) >= _NOTABLE * used:
+            settings = dict(state.config.settings)
+            is_limited = any(limit_of(settings, key) > 0 for key in ("max_bytes", "max_msgs", "max_age"))
+            parts.append(
+                f"{state.config.name} of account {account_words(cluster, state.account)} takes "
+                f"{size_words(size(state))} ({min(100, 100 * size(state) // used)} %)"
+                + ("" if is_limited else " and has no limit on its size or age")
+            )
+    return "".join(f" Stream {each}." for each in parts)
+
+
+def _limits(cluster: Cluster, node: str, seen: Seen[JetStream], most: float, full: float) -> Iterator[Finding]:
     jetstream = seen.value
     for name, limit, stored, reserved in (
         ("max_mem", jetstream.max_memory, jetstream.memory, jetstream.reserved_memory),
@@ -113,14 +149,20 @@ def _limits(node: str, seen: Seen[JetStream], most: float, full: float) -> Itera
         percent = 100 * used / limit
         if percent < most:
             continue
+        is_file = name == "max_file"
+        held = (each for each in jetstream.streams if each.config.is_file is is_file)
+        largest = _largest(cluster, held, stored) if what == "stored" else ""
+        change = f"raise {name} in the jetstream block to the same value as on all other nodes"
+        raising = edit("nats.config", (node,), change)
         yield Finding(
             title=f"JetStream on {node} is at {percent:.0f} % of {name}: {size_words(used)} {what} of "
             f"{size_words(limit)}",
             detail=f"At {name}, the server refuses new data and new replicas."
+            + largest
             + (" Replicas that could not write stay stopped until the next start." if what == "stored" else "")
             + (
                 f" {found}."
-                if what == "reserved" and (found := largest_reservations(jetstream, is_file=name == "max_file"))
+                if what == "reserved" and (found := largest_reservations(jetstream, is_file=is_file))
                 else ""
             ),
             subject=Subject("node", node)
@@ -128,17 +170,7 @@ def _limits(node: str, seen: Seen[JetStream], most: float, full: float) -> Itera
             else Subject("setting", f"jetstream.{name} of {node}"),
             nodes=(node,),
             evidence=(EvidenceEntry(node, seen.where, f"less than {most:g} % of {name}", f"{percent:.0f} % {what}"),),
-            remedies=(
-                Remedy(
-                    "Find the accounts and streams that use the most space, with system-account credentials",
-                    (REPORT_JETSTREAM, report("accounts")),
-                ),
-                edit(
-                    "nats.config",
-                    (node,),
-                    f"raise {name} in the jetstream block to the same value as on all other nodes",
-                ),
-            ),
+            remedies=(raising, _LIMIT_STREAM) if largest else (_FIND_LARGEST, raising),
             severity=_severity(percent, full) if what == "stored" else None,
             decision=f"Decide whether to raise {name} on all nodes or to delete "
             + ("data" if what == "stored" else "streams that reserve space"),
@@ -153,21 +185,25 @@ def _accounts(cluster: Cluster, most: float, full: float) -> Iterator[Finding]:
         if limit > 0
     }
     held: dict[tuple[str, bool], dict[str, int]] = {key: {} for key in limits}
+    states: dict[tuple[str, bool], list[StreamState]] = {key: [] for key in limits}
     for stream in cluster.streams:
         used = held.get((stream.account, stream.config.is_file))
         if used is not None and stream.state is not None and stream.by_leader:
             size = stream.state.stored_bytes * stream.config.num_replicas
             used[stream.state.leader] = used.get(stream.state.leader, 0) + size
+            states[stream.account, stream.config.is_file].append(stream.state)
     for (account, is_file), used in held.items():
         limit, stored = limits[account, is_file], sum(used.values())
         percent = 100 * stored / limit
         if percent < most:
             continue
         kind = "disk" if is_file else "memory"
+        largest = _largest(cluster, states[account, is_file], stored, all_replicas=True)
         yield Finding(
             title=f"Account {account_words(cluster, account)} is at {percent:.0f} % of its {kind} limit: "
             f"{size_words(stored)} of {size_words(limit)}",
-            detail="At the limit in its JWT, the servers refuse all writes of the account, even with free space.",
+            detail="At the limit in its JWT, the servers refuse all writes of the account, even with free space."
+            + largest,
             subject=Subject("account", account),
             nodes=tuple(sorted(used)),
             evidence=tuple(
@@ -217,11 +253,11 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
         )
 
 
-def _disk(node: str, path: str, disk: Disk, full: float) -> Finding:
+def _disk(node: str, path: str, disk: Disk, full: float, largest: str) -> Finding:
     free, percent = disk.free, disk.used_percent
     return Finding(
         title=f"The storage disk of {node} is {percent:.0f} % full: {size_words(free)} left",
-        detail="If the disk is full, the server disables JetStream until it restarts.",
+        detail=f"If the disk is full, the server disables JetStream until it restarts.{largest}",
         subject=Subject("file", f"{node}/storage"),
         nodes=(node,),
         evidence=(EvidenceEntry(node, path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"),),
