@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    Health,
     Inspect,
     Iterator,
     Kind,
@@ -44,6 +45,7 @@ _MOST_DIGITS = 20
     name="server-unhealthy",
     severity=Severity.ERROR,
     transient=True,
+    must_last=True,
     needs=(Kind.HEALTH,),
     explained_by=(
         Because("QU001", Same.CLUSTER),
@@ -77,7 +79,7 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
     What it means: the server is behind the meta leader, or a stream or consumer on it is missing or behind.
 
     How it is seen: HEALTHZ of each server. It covers only that server: it is 'ok' even if a replica on another server
-    is missing.
+    is missing. A problem counts only if a second sample has it too, because each new stream has one for a moment.
 
     What else it could be: a server that has just started and is catching up. Use --wait to check again later. While no
     node is down, the check is skipped for a server until settling_seconds after its start. A server that copies a
@@ -90,18 +92,21 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
     values, gaps = known(cluster, lambda node: node.health)
     yield from gaps
     young = {gap.node: gap for gap in electing(cluster, settling_seconds)}
+    earlier = known(cluster.earlier.value, lambda node: node.health)[0] if isinstance(cluster.earlier, Seen) else {}
     for node, seen in sorted(values.items()):
-        if seen.value.ok:
+        before = earlier[node].value if node in earlier else None
+        problems = _lasting_problems(seen.value, before)
+        if not problems:
             continue
         if node in young:
-            yield young[node]
+            yield from () if before is not None and before.ok else (young[node],)
             continue
-        problems = seen.value.problems or ("no reason reported",)
         # as after a scale-up; JS003 reports a replica that does not get nearer to its leader
         is_copying = all("catching up" in problem for problem in problems)
         yield Finding(
             title=f"{node} is not healthy: {problems[0]}",
-            detail="Reported by the health check of the server."
+            detail="Reported by the health check of the server"
+            + (f", with {plural(len(problems) - 1, 'more problem')}." if problems[1:] else ".")
             + (" The server is copying the stream from its leader." if is_copying else ""),
             subject=Subject("node", node),
             nodes=(node,),
@@ -115,6 +120,20 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
             ),
             severity=Severity.INFO if is_copying else None,
         )
+
+
+def _lasting_problems(now: Health, before: Health | None) -> tuple[str, ...]:
+    """Return the problems of a server. If it had problems before, those of other objects are left out."""
+    problems = () if now.ok else now.problems or ("no reason reported",)
+    if before is None or not before.problems:
+        return problems
+    objects = set(map(_object_of, before.problems))
+    return tuple(each for each in problems if _object_of(each) in objects)
+
+
+def _object_of(problem: str) -> str:
+    """Return a problem without its reason, which can change while a stream stays unhealthy."""
+    return problem.partition(": ")[0]
 
 
 def _misses_stream(problems: tuple[str, ...]) -> bool:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.server import Health
@@ -54,9 +54,22 @@ def test_sv004_near_miss_a_server_that_has_just_started() -> None:
     sick = health_of({"status": "unavailable", "error": "not current"})
     server = replace(healthy().nodes[1].server.get(), started_at=NOW - 9)
     cluster = changed(healthy(), "node2", health=sick, server=Seen(server, "VARZ"))
-    assert "just started" in skipped("SV004", cluster)
+    assert "just started" in skipped("SV004", replace(cluster, earlier=ONE_SAMPLE))
+    assert silent("SV004", cluster), "the earlier sample was healthy"
     # one that has run for long has no such excuse
     assert [each.nodes for each in judge("SV004", changed(cluster, "node3", health=sick)).findings] == [("node3",)]
+
+
+def test_sv004_near_miss_each_sample_has_another_new_stream() -> None:
+    def sample(*problems: str) -> Cluster:
+        health = Health(ok=False, problems=tuple(f"JetStream stream 'A > {each}" for each in problems))
+        return replace(changed(healthy(), "node2", health=Seen(health, "HEALTHZ")), earlier=ONE_SAMPLE)
+
+    electing = "' is not current: group node unhealthy"
+    before = Seen(sample(f"new1{electing}", f"old{electing}"), "earlier")
+    assert silent("SV004", replace(sample(f"new2{electing}"), earlier=before))
+    finding = only("SV004", replace(sample(f"new2{electing}", "old' is not current: stream not found"), earlier=before))
+    assert [each.actual for each in finding.evidence] == ["JetStream stream 'A > old' is not current: stream not found"]
 
 
 def test_sv004_near_miss_a_stream_that_is_copied() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.api import Health, OperatorIdentity, Seen
 from symphony_doctor.testing import changed, healthy, judge, token
@@ -71,4 +72,5 @@ def test_a_store_without_room_explains_an_unhealthy_server() -> None:
         (with_numbers(healthy(), storage=GB), "JS009"),
         (with_numbers(healthy(), storage=98 * GB // 100), ""),
     ):
-        assert causes(changed(cluster, "node2", health=ill), "SV004", "JS009") == {"node2": cause}
+        sample = changed(cluster, "node2", health=ill)
+        assert causes(replace(sample, earlier=Seen(sample, "earlier")), "SV004", "JS009") == {"node2": cause}
