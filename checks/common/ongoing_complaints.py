@@ -107,7 +107,7 @@ def ongoing_complaints(
     """Give the complaints of one kind that still go on, node by node."""
     for node in cluster.nodes:
         for log in logs[node.name].value if node.name in logs else ():
-            end = _end(cluster, node, log)
+            end = end_of(cluster, node, log)
             for event in log.events:
                 if event.kind is kind and _goes_on(log, event, end, lasts_seconds, silent_seconds):
                     yield Complaint(node.name, log, event)
@@ -131,7 +131,7 @@ def _goes_on(log: Log, event: LogEvent, end: float | None, lasts: float, silent:
     return lasted >= lasts and since <= min(silent, max(_SHORTEST_SILENCE, _MISSED * interval))
 
 
-def _end(cluster: Cluster, node: Node, log: Log) -> float | None:
+def end_of(cluster: Cluster, node: Node, log: Log) -> float | None:
     """Return until when the log is known to tell all: now, where it is of the server that runs, else its end.
 
     It is that server's if it was read on its host, or if both started at the same moment.

@@ -163,6 +163,9 @@ def _log(node: Node) -> _Written:
             for each in log.events:
                 yield f"  {each.kind} {each.about}: {each.total} times, last {_time(each.last_at)}, {each.where}"
                 yield f"    {each.text}"
+            for line in log.repeated or ():
+                yield f"  repeated: {line.count} times, last {_time(max(line.times, default=None))}, {line.where}"
+                yield f"    {line.text}"
 
     return "log.txt", _evidence_text(node.log, lines), node.log.where
 

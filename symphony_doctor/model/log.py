@@ -163,6 +163,30 @@ class LogEvent(Struct, frozen=True):
         return None if self.first_at is None or self.last_at is None else self.last_at - self.first_at
 
 
+class RepeatedLine(Struct, frozen=True):
+    """A warning or an error that has no ``LogKind``, and that a server repeated since its start or a long pause.
+
+    ``pattern`` is its words without names and numbers. ``account``, ``stream`` and ``raft_group`` name its object. If
+    all three are empty, it stands for all lines with this pattern. ``text`` is the last line, masked and truncated,
+    ``message`` the same without the connection, and ``where`` its location. ``first_at`` is the time of the first line,
+    and ``times`` are those of the last 20, in Unix seconds. With ``is_routine``, healthy servers write such lines for
+    some time after a start, an election or a peak of load. With ``is_refusal``, the server disconnected a client.
+    """
+
+    pattern: str
+    account: str
+    stream: str
+    raft_group: str
+    count: int
+    first_at: float | None
+    times: tuple[float, ...]
+    text: str
+    message: str
+    where: str
+    is_routine: bool = False
+    is_refusal: bool = False
+
+
 class Log(Struct, frozen=True):
     """The digest of a log. Times are Unix seconds, ``None`` if the log does not contain them.
 
@@ -178,6 +202,9 @@ class Log(Struct, frozen=True):
     loaded. ``interrupted`` are the latest starts that followed a run which ended while loading. ``made_alone`` are
     streams that were created while the server ran standalone, and that it loaded when it rejoined. The server deletes
     them, sometimes without a log line.
+
+    ``repeated`` are the other warnings and errors; ``None`` if unknown, as in older bundles. ``routed_at`` is when the
+    server last opened routes that are still open.
     """
 
     path: str
@@ -201,7 +228,13 @@ class Log(Struct, frozen=True):
     loading: tuple[str, ...] = ()
     interrupted: tuple[float, ...] = ()
     made_alone: tuple[LogEvent, ...] = ()
+    repeated: tuple[RepeatedLine, ...] | None = None
+    routed_at: float | None = None
 
     def since(self, at: float) -> Log:
         """Return the digest without the events that last occurred before ``at``, in Unix seconds."""
-        return replace(self, events=tuple(each for each in self.events if each.last_at is None or each.last_at >= at))
+        return replace(
+            self,
+            events=tuple(each for each in self.events if each.last_at is None or each.last_at >= at),
+            repeated=self.repeated and tuple(each for each in self.repeated if max(each.times, default=at) >= at),
+        )

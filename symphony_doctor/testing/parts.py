@@ -88,6 +88,7 @@ def log(node: str, *events: LogEvent, **digest: object) -> Log:
         stopped=False,
         truncated=False,
         events=events,
+        repeated=(),
     )
     return replace(base, **digest)
 

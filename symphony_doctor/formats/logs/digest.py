@@ -15,6 +15,7 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from symphony_doctor.formats.logs.complaints import Concern, Tallies, Tally, concern_of, read_complaint
 from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, Line, last_time, owner_of, read_line
 from symphony_doctor.formats.logs.messages import (
     LineKind,
@@ -27,7 +28,7 @@ from symphony_doctor.formats.logs.messages import (
     stored_streams,
 )
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind
+from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind, RepeatedLine
 
 SILENCE: Final = 300.0
 """Seconds without a line after which a complaint that comes again is a new one."""
@@ -50,6 +51,8 @@ _MOST_LOADING: Final = 16
 _MOST_STORES: Final = 8
 _MOST_NAMES: Final = 8
 _MOST_STARTS: Final = 50
+_REPEATS: Final = 3
+"""Lines from which on an unknown complaint is kept."""
 _CLEANS_UP: Final = 30.0
 """Seconds after which a server deletes the streams that the meta group does not know."""
 _POOL: Final = 2
@@ -96,6 +99,7 @@ class _Service(Struct):
     made_alone: dict[str, LogEvent] = field(default_factory=dict)
     stores: dict[str, None] = field(default_factory=dict)
     events: dict[tuple[LogKind, str, str], _Event] = field(default_factory=dict)
+    tallies: Tallies = field(default_factory=lambda: Tallies(SILENCE))
     routes: dict[str, tuple[int, bytes]] = field(default_factory=dict)
     loading: dict[str, None] = field(default_factory=dict)
     interrupted: tuple[float, ...] = ()
@@ -231,6 +235,9 @@ class LogDigest:
         line = read_line(raw, self._clock)
         statement = read_message(line.message)
         if statement is None:
+            if complaint := read_complaint(line.message):
+                # a time of its own only: that of another line would make old lines look recent
+                self._service(line).tallies.add(*complaint, line.at, where)
             return
         self._order += 1
         at = line.at
@@ -384,15 +391,47 @@ class LogDigest:
             made_alone=tuple(service.made_alone.values()),
             loading=tuple(map(self._shown, service.loading)),
             interrupted=service.interrupted,
+            repeated=tuple(
+                self._repeated(concern, tally)
+                for concern, tally in service.tallies.by_concern.items()
+                if tally.count >= _REPEATS
+            ),
+            routed_at=self._routed_at(service),
         )
+
+    def _repeated(self, concern: Concern, tally: Tally) -> RepeatedLine:
+        message = self._shown(tally.message)
+        return RepeatedLine(
+            # of the masked message: without the rest of the line, a secret would not be recognised
+            pattern=concern_of(self._masked(tally.message)).pattern,
+            account=self._shown(concern.account),
+            stream=self._shown(concern.stream),
+            raft_group=concern.raft_group,
+            count=tally.count,
+            first_at=tally.first_at,
+            times=tally.times,
+            text=f"{self._shown(tally.connection)} {message}".lstrip(),
+            message=message,
+            where=tally.where,
+            is_routine=concern.is_routine,
+            is_refusal=concern.is_refusal,
+        )
+
+    def _routed_at(self, service: _Service) -> float | None:
+        """Return when the last pool of routes was opened. One connection alone can be a health check."""
+        lines = [line for _, line in service.routes.values()]
+        return read_line(lines[-_POOL], self._clock).at if len(lines) >= _POOL else None
 
     def _shown(self, text: str) -> str:
         """Take secrets out before the text is cut: half a secret would not be known for one."""
+        masked = self._masked(text)
+        return masked if len(masked) <= MAX_TEXT else f"{masked[: MAX_TEXT - 1]}…"
+
+    def _masked(self, text: str) -> str:
         if len(text) > _MOST_MASKED:
             text = text[:_MOST_MASKED].rpartition(" ")[0]
         masked = self._mask(text)
-        masked = (masked if masked.isprintable() else _CONTROL.sub(" ", masked)).strip()
-        return masked if len(masked) <= MAX_TEXT else f"{masked[: MAX_TEXT - 1]}…"
+        return (masked if masked.isprintable() else _CONTROL.sub(" ", masked)).strip()
 
 
 def _begin_run(service: _Service, at: float | None) -> None:
@@ -404,6 +443,7 @@ def _begin_run(service: _Service, at: float | None) -> None:
     service.ran_alone = service.runs_alone or (service.ran_alone and not _has_cleaned_up(service))
     service.runs_alone = False
     service.routes.clear()
+    service.tallies.by_concern.clear()
     # copies of a log repeat the same start
     if service.started_at is not None and at is not None and at > service.started_at and not service.stopped:
         service.crashes = (*service.crashes, at)[-_MOST_STARTS:]

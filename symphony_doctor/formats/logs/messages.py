@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.logs.complaints import LEVEL_FRAGMENTS
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.log import FatalReason, LogKind
 
@@ -377,8 +378,10 @@ _AS_BYTES: Final = ('"MESSAGE":[', '"MESSAGE" : [')
 
 
 def fragments_of(messages: Iterable[Message]) -> tuple[bytes, ...]:
-    """Return the fewest fragments that find all lines of these messages."""
-    every = dict.fromkeys([*(fragment for each in messages for fragment in each.fragments), *_AS_BYTES])
+    """Return the fewest fragments that find all lines of these messages, and all other warnings and errors."""
+    every = dict.fromkeys(
+        [*(fragment for each in messages for fragment in each.fragments), *_AS_BYTES, *LEVEL_FRAGMENTS]
+    )
     return tuple(each.encode() for each in every if not any(other != each and other in each for other in every))
 
 

@@ -1,0 +1,54 @@
+"""Keeps of a catch-all check only what no other finding explains."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from symphony_doctor.engine.explain import explain
+from symphony_doctor.engine.run import Outcome, outcome_of
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.finding import Severity, Subject
+from symphony_doctor.model.report import Status
+
+
+def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence[Outcome]:
+    """Drop the findings of checks with ``is_fallback`` that have a cause, or whose object has another finding.
+
+    As related findings they would come and go with the timing of a log, and each would be new in a baseline.
+    """
+    if not any(each.check.is_fallback and each.findings for each in outcomes):
+        return outcomes
+    fallbacks = {each.check.code for each in outcomes if each.check.is_fallback}
+    found = explain(outcomes)
+    subjects = {each.finding.subject for each in found if each.code not in fallbacks and each.severity > Severity.INFO}
+    covered = {owner for subject in subjects for owner in _with_owners(subject)}
+    explained = {
+        (each.code, each.finding)
+        for each in found
+        if each.code in fallbacks
+        and (
+            each.cause is not None
+            or each.finding.subject in covered
+            or Subject("account", each.finding.subject.account or "") in subjects
+        )
+    }
+    return tuple(
+        outcome_of(
+            each.check,
+            (finding for finding in each.findings if (each.check.code, finding) not in explained),
+            each.result.gaps,
+            each.result.duration_ms / 1000,
+            cluster,
+        )
+        if each.check.is_fallback and each.result.status is Status.FAILED
+        else each
+        for each in outcomes
+    )
+
+
+def _with_owners(subject: Subject) -> Iterator[Subject]:
+    """Yield a stream or an account, and for a consumer its stream."""
+    if subject.kind in {"stream", "account"}:
+        yield subject
+    elif subject.kind == "consumer":
+        yield Subject("stream", subject.name.partition(" > ")[0], subject.account)

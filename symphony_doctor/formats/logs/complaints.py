@@ -1,0 +1,163 @@
+"""Warnings and errors that no row of ``MESSAGES`` knows: what each is about, and which of them are harmless."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.formats.patterns import lazy_pattern
+
+HARMLESS: Final = (
+    (
+        r"TLS .{0,20}handshake (?:timeout|error.*(?:EOF|reset by peer|broken pipe|i/o timeout|use of closed))",
+        "A health check or a port scan closes the connection before the TLS handshake is complete.",
+    ),
+    (
+        r"TLS (?:route|leafnode|gateway) handshake error.*(?:provide a certificate|not look like a TLS handshake)",
+        "A health check, or the doctor that reads a certificate, connects to a port for servers.",
+    ),
+    (
+        r"parser ERROR.*proto=\W{1,4}(?:GET|HEAD|OPTIONS|x16)",
+        "A health check sends HTTP or TLS to a port that expects the NATS protocol.",
+    ),
+    (
+        r"websocket handshake error: (?:invalid value for header|request method must be GET|'Host' missing)",
+        "A health check sends plain HTTP to the WebSocket port. LB003 checks that a load balancer forwards handshakes.",
+    ),
+    (
+        r"no longer falling behind|Quorum resumed",
+        "The server reports that a problem is over.",
+    ),
+)
+"""Lines that are never reported, each with the reason."""
+
+_ROUTINE: Final = lazy_pattern(
+    # elections, and replicas that catch up
+    r"^RAFT \[|Catchup for |[Ff]alling behind|Healthcheck failed|Resetting stream|[Ss]napshot|catchup|, retrying"
+    # requests to a server that is away
+    r"|Did not receive |out of order remote|create (?:mirror|source) consumer|Peer selection: "
+    # JWTs that are on their way
+    r"|DirResolver|Account fetch failed|[Uu]nknown account|look(?:ing )?up|authentication"
+    # peaks of load
+    r"| took |Producer was stalled"
+)
+_REFUSAL: Final = lazy_pattern(r"authentication|maximum (?:payload|subscriptions) exceeded")
+
+LEVEL_FRAGMENTS: Final = ("WRN", "WARN", "ERR", "level=warn", "level=error", '":"warn', '":"error')
+"""One of these is in each line with the level of a warning or an error."""
+
+_START: Final = 200
+_LEVEL: Final = lazy_pattern(
+    r"(?:^|[\s\[])(?:(WRN|WARN|WARNING|ERR|ERROR)|INF|INFO|NOTICE|DBG|DEBUG|TRC|TRACE|FTL)\]?:?\s+"
+)
+_LEVEL_FIELD: Final = lazy_pattern(r'(?:^|\s)level="?(?:(warn|warning|error)\b|\w)', re.IGNORECASE)
+_CONNECTION: Final = lazy_pattern(r'^\S{1,255} - [a-z]{1,4}id(?:_ws)?:\d{1,18} - (?:\\?"[^"]{0,511}" - ){0,2}')
+_PRIVATE: Final = lazy_pattern(r"""(?:(?<=proto=)|(?<= Token )|(?<=["'])(?=\{)).*""", re.DOTALL)
+"""What a client has sent. The server truncates it, and a part of a secret is not recognised as one."""
+_VARIABLE: Final = lazy_pattern(r"""'[^']{0,1024}'|"[^"]{0,1024}"|\[[^\]]{0,1024}\]""")
+_WORD: Final = lazy_pattern(r"(?<!\S)[A-Za-z][A-Za-z-]{0,24}(?=[:,.;]?(?:\s|$))")
+_MOST_WORDS: Final = 16
+_STREAM: Final = lazy_pattern(r"['`]([^'\s]{1,255})'? > '?([^'\s]{1,255})")
+_STREAM_ALONE: Final = lazy_pattern(r'(?:Filestore \[|\b[Ss]tream[ =]\\?")([^\s\]"\\]{1,255})')
+_ACCOUNT: Final = lazy_pattern(r'\b(A[A-Z2-7]{55})\b|\b[Aa]ccount:? \\?["\[]([^\s"\]\\/]{1,255})')
+_RAFT_GROUP: Final = lazy_pattern(r"\bS-R\d{1,2}[FM]-\w{8}\b")
+_LONGEST: Final = 2048
+
+
+class Concern(Struct, frozen=True):
+    """What a warning or an error is about. ``pattern`` is its words without names and numbers; see ``RepeatedLine``."""
+
+    pattern: str
+    account: str
+    stream: str
+    raft_group: str
+    is_routine: bool
+    is_refusal: bool
+
+
+def read_complaint(line: str) -> tuple[str, str] | None:
+    """Return the connection that a warning or an error names, and its message. ``None`` for all other lines."""
+    level = _LEVEL.search(line, 0, _START)
+    field = _LEVEL_FIELD.search(line) if "level=" in line else None
+    if field is not None and (level is None or field.start() <= level.start()):
+        text = line.partition("msg=")[2] or line[field.end() :] if field[1] else ""
+        text = text[1:].replace('"', "", 1) if text.startswith('"') and '\\"' not in text else text.lstrip('"')
+    else:
+        text = line[level.end() :] if level is not None and level[1] else ""
+    connection = _CONNECTION.match(text)
+    start = connection.end() if connection else 0
+    message = text[start:].strip()
+    if not message or _harmless().search(message, 0, _LONGEST):
+        return None
+    return text[:start], _PRIVATE.sub("…", message, 1)
+
+
+@lru_cache(maxsize=1)
+def _harmless() -> re.Pattern[str]:
+    return re.compile("|".join(pattern for pattern, _ in HARMLESS))
+
+
+def concern_of(message: str) -> Concern:
+    """Return what a message is about."""
+    return _concern_of(message[:_LONGEST])
+
+
+@lru_cache(maxsize=256)
+def _concern_of(message: str) -> Concern:
+    if named := _STREAM.search(message):
+        # in a message about a request, the subject stands in the place of the stream
+        account, stream = named[1], "" if "." in named[2] else named[2]
+    else:
+        found, alone = _ACCOUNT.search(message), _STREAM_ALONE.search(message)
+        account, stream = found[1] or found[2] if found else "", alone[1] if alone else ""
+    group = _RAFT_GROUP.search(message)
+    return Concern(
+        pattern=" ".join(_WORD.findall(_VARIABLE.sub(" ", message))[:_MOST_WORDS]),
+        account=account.partition("/")[0],
+        stream=stream,
+        raft_group=group[0] if group else "",
+        is_routine=_ROUTINE.search(message) is not None,
+        is_refusal=_REFUSAL.search(message) is not None,
+    )
+
+
+class Tally(Struct):
+    """The lines with one concern since the last long pause: their number, the latest times, and the last line."""
+
+    first_at: float | None
+    count: int = 0
+    times: tuple[float, ...] = ()
+    connection: str = ""
+    message: str = ""
+    where: str = ""
+
+
+_MOST_CONCERNS: Final = 256
+_MOST_TIMES: Final = 20
+
+
+class Tallies:
+    """Counts the complaints of one server, in bounded memory. A pause of ``silence`` seconds starts a new count."""
+
+    def __init__(self, silence: float) -> None:
+        self._silence = silence
+        self.by_concern: dict[Concern, Tally] = {}
+
+    def add(self, connection: str, message: str, at: float | None, where: str) -> None:
+        """Count a line for the object that it names, and for all objects together."""
+        concern = concern_of(message)
+        overall = Concern(concern.pattern, "", "", "", concern.is_routine, concern.is_refusal)
+        for key in dict.fromkeys((concern, overall)):
+            tally = self.by_concern.pop(key, None)
+            if tally is None or (at is not None and tally.times and at - tally.times[-1] > self._silence):
+                tally = Tally(at)
+            tally.count += 1
+            tally.times = tally.times if at is None else (*tally.times[1 - _MOST_TIMES :], at)
+            tally.connection, tally.message, tally.where = connection, message, where
+            # the dictionary is in the order of last use, so old lines cannot crowd out new ones
+            self.by_concern[key] = tally
+            if len(self.by_concern) > _MOST_CONCERNS:
+                del self.by_concern[next(iter(self.by_concern))]
