@@ -129,6 +129,7 @@ def _where(stream: Stream) -> str:
 @check(
     "JS002",
     name="stream-dir-missing",
+    symptom="streams have missing files",
     severity=Severity.ERROR,
     transient=True,
     needs=(Kind.STREAMS, Kind.STREAM_DIRECTORIES),

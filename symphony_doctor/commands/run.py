@@ -27,6 +27,7 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.checks import CHECKS_DIR
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, is_colored, is_screen, write_clean
+from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.finding import Severity
@@ -100,7 +101,7 @@ async def keep_watching(
                 save(report)
             elif is_screen(sys.stdout):
                 size = shutil.get_terminal_size()
-                page = FORMATS["terminal"](report, width=size.columns, color=color, terminal=True)
+                page = FORMATS["terminal"](summarise(report), width=size.columns, color=color, terminal=True)
                 noted = "".join(f"{line}\n" for line in ("", *changes)) if changes else ""
                 write_clean(_CLEARED + page + noted, known)
             elif lines:

@@ -75,6 +75,7 @@ def _identified(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
                 finding=finding,
                 cause=None,
                 docs=docs,
+                symptom=outcome.check.symptom,
             )
 
 

@@ -58,6 +58,10 @@ class ReportedFinding(Struct, frozen=True):
     finding: Finding
     cause: str | None
     docs: str
+    symptom: str = ""
+    """the title of a summary of such findings, after their number; empty if they are not summarised"""
+    is_summary: bool = False
+    """it stands for its related findings, and exists only in a written report"""
 
     def with_remedies(self, remedies: Iterable[Remedy]) -> ReportedFinding:
         """Return the same finding with other remedies."""

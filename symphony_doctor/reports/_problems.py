@@ -90,6 +90,11 @@ class Problem(Struct, frozen=True):
     roots: tuple[ReportedFinding, ...]
 
     @property
+    def has_many(self) -> bool:
+        """Tell whether its repairs are those of many findings."""
+        return bool(self.cases) or self.roots[0].is_summary
+
+    @property
     def is_note(self) -> bool:
         """Tell whether it is only worth knowing, together with all that it explains."""
         return all(severity is Severity.INFO for severity in (self.severity, *(e.severity for e in self.explained)))
@@ -198,6 +203,8 @@ def _problem(
     evidence = tuple(dict.fromkeys(clean_entry(entry) for root in roots for entry in root.finding.evidence))
     shown = _foremost(evidence, {one_line(node) for node in nodes}, most)
     single = len(roots) == 1
+    summaries = {root.id for root in roots if root.is_summary}
+    summarised = [item for item in explained if item.cause in summaries]
     return Problem(
         severity=first.severity,
         code=one_line(first.code),
@@ -212,7 +219,7 @@ def _problem(
         evidence=shown,
         left_out=len(evidence) - len(shown),
         explained=explained,
-        repairs=repairs_of([root.finding.remedies for root in roots]),
+        repairs=repairs_of(each.finding.remedies for each in (*roots, *summarised) if not each.is_summary),
         roots=tuple(roots),
     )
 

@@ -19,7 +19,7 @@ from symphony_doctor.reports._coverage import counts
 from symphony_doctor.reports._words import listing, one_line, plural
 
 AREAS: Final = {
-    "Nodes": ("QU", "SV", "K8", "LG001"),
+    "Nodes": ("QU", "SV", "K8", "LG001", "LG005"),
     "Configuration": ("CF",),
     "Identity": ("ID",),
     "Routes": ("RT", "LG004"),
@@ -136,7 +136,8 @@ def _finding_text(name: str, findings: list[ReportedFinding], report: Report) ->
     if name == "Streams" and not roots and (text := _copies_text(report.overview)):
         return text
     first = next(found for found in roots or findings if roots or found.severity is worst)
-    more = f" (and {len(findings) - 1} more)" if len(findings) > 1 else ""
+    others = sum(not (first.is_summary and found.cause == first.id) for found in findings) - 1
+    more = f" (and {others} more)" if others else ""
     return f"{one_line(first.finding.title)}{more}"
 
 

@@ -38,9 +38,10 @@ class Comparison(Struct, frozen=True):
 
 
 def compare(before: ReportV1, after: ReportV1) -> Comparison:
-    """Compare by the ids of findings, which are the same for the same problem in every run."""
-    old = _by_present_id((*before.findings, *before.muted), (*after.findings, *after.muted))
-    now = {each.id: each for each in after.findings}
+    """Compare by the ids of findings, which are the same for the same problem in every run. Summaries do not count."""
+    now = {each.id: each for each in after.findings if not each.is_summary}
+    earlier = (each for each in (*before.findings, *before.muted) if not each.is_summary)
+    old = _by_present_id(earlier, (*now.values(), *after.muted))
     decided = {each.code for each in after.checks if each.status in {"passed", "failed"}}
     # what is muted now is there all the same
     muted = {each.id for each in after.muted}

@@ -221,6 +221,7 @@ class FindingV1(Struct, frozen=True):
     remedies: list[RemedyV1]
     docs: str
     former_subjects: list[SubjectV1] = field(default_factory=list)
+    is_summary: bool = False
 
 
 class SinceV1(Struct, frozen=True):
@@ -361,6 +362,7 @@ def _finding(found: ReportedFinding) -> FindingV1:
         remedies=[_remedy(remedy) for remedy in finding.remedies],
         docs=writable(found.docs),
         former_subjects=[_subject(each) for each in finding.former_subjects],
+        is_summary=found.is_summary,
     )
 
 
@@ -391,6 +393,8 @@ def _members(value: object) -> dict[str, object]:
     members = {name: getattr(value, name) for name in value.__struct_fields__}
     if isinstance(value, FindingV1) and not value.former_subjects:
         del members["former_subjects"]
+    if isinstance(value, FindingV1) and not value.is_summary:
+        del members["is_summary"]
     if isinstance(value, ReportV1):
         # a report without these is as it always was
         there = {

@@ -224,7 +224,7 @@ class _Page:
             self._related(problem.explained)
         elif problem.explained:
             self.wrap([("Related: ", "dim"), (related_words(problem.explained), "")], indent=2, hanging=2)
-        repairs, left = foremost(problem.repairs) if problem.cases and not verbose else (problem.repairs, 0)
+        repairs, left = foremost(problem.repairs) if problem.has_many and not verbose else (problem.repairs, 0)
         self._repairs(repairs, verbose=verbose)
         if left:
             self.wrap([(f"and the same for {plural(left, 'more finding')} (-v lists them)", "")], indent=2)

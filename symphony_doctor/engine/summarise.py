@@ -1,0 +1,150 @@
+"""Shows symptoms that no finding explains as one finding, by what they have in common.
+
+This is the last step before a report is written. Mutes, baselines and repairs work on the single findings, which keep
+their ids and become the related findings of the summary.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.engine.explain import finding_id
+from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, account_of
+from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.words import first_few, join_names, plural
+
+_FEWEST: Final = 3
+"""Findings of one check that are worth a summary."""
+
+_MOST_NAMED: Final = 3
+_MOST_EVIDENCE: Final = 20
+
+_BY_OBJECT: Final = frozenset({"prometheus", "junit", "sarif"})
+"""Formats whose readers track each object by itself."""
+
+
+class _Group(Struct, frozen=True):
+    """Findings of one check, and the ``nodes`` and the ``account`` that all share. ``others`` are of other checks."""
+
+    members: list[ReportedFinding]
+    nodes: tuple[str, ...]
+    account: str | None
+    others: list[ReportedFinding]
+
+    def includes(self, item: ReportedFinding) -> bool:
+        """Tell whether a finding has the same thing in common."""
+        if self.nodes:
+            return _nodes(item) == self.nodes
+        return self.account is not None and account_of(item.finding.subject) == self.account
+
+
+def summarise(report: Report, format_: str = "terminal") -> Report:
+    """Return the report for a format, with one root finding for each group of symptoms."""
+    groups = [] if format_ in _BY_OBJECT else _groups(report)
+    if not groups:
+        return report
+    names = {each.account: each.account_name for each in report.overview.streams}
+    summaries: dict[str, ReportedFinding] = {}
+    for group in groups:
+        summary = _summary(group, names)
+        summaries |= {each.id: summary for each in (*group.members, *group.others)}
+    # a summary takes the place of its first finding; each root is followed by all that it explains
+    trees: dict[str, list[ReportedFinding]] = {}
+    tree: list[ReportedFinding] = []
+    for item in report.findings:
+        if item.id in summaries:
+            summary = summaries[item.id]
+            tree = trees.setdefault(summary.id, [summary])
+            tree.append(replace(item, cause=summary.id))
+            continue
+        if item.cause is None or not trees:
+            tree = trees.setdefault(item.id, [])
+        tree.append(item)
+    return replace(report, findings=tuple(item for each in trees.values() for item in each))
+
+
+def _nodes(item: ReportedFinding) -> tuple[str, ...]:
+    return tuple(sorted(set(item.finding.nodes)))
+
+
+def _groups(report: Report) -> list[_Group]:
+    """Return the groups. The worst and largest one takes in the symptoms of other checks that share its place."""
+    symptoms = [each for each in report.roots if each.symptom and each.severity > Severity.INFO]
+    by_code: dict[str, list[ReportedFinding]] = {}
+    for item in symptoms:
+        by_code.setdefault(item.code, []).append(item)
+    every = [group for items in by_code.values() for group in _divided(items, len(report.nodes))]
+    every.sort(key=lambda group: (-max(each.severity for each in group.members), -len(group.members)))
+    left = {each.id: each for each in symptoms}
+    groups = []
+    for group in every:
+        members = [left[each.id] for each in group.members if each.id in left]
+        if len(members) >= _FEWEST:
+            first = members[0]
+            # a worse finding must not disappear under the title of a lesser one
+            others = [
+                each
+                for each in left.values()
+                if each.code != first.code and each.severity <= first.severity and group.includes(each)
+            ]
+            groups.append(replace(group, members=members, others=others))
+            for each in (*members, *others):
+                del left[each.id]
+    return groups
+
+
+def _divided(items: list[ReportedFinding], node_count: int) -> Iterator[_Group]:
+    """Divide the findings of one check: first by the nodes of most of them, unless these are all nodes."""
+    while len(items) >= _FEWEST:
+        nodes, count = Counter(map(_nodes, items)).most_common(1)[0]
+        if count < _FEWEST or 2 * count < len(items) or len(nodes) >= node_count:
+            nodes = ()
+        members = [each for each in items if not nodes or _nodes(each) == nodes]
+        items = [each for each in items if nodes and _nodes(each) != nodes]
+        accounts = {account_of(each.finding.subject) for each in members}
+        yield _Group(members, nodes, accounts.pop() if len(accounts) == 1 else None, [])
+
+
+def _summary(group: _Group, names: dict[str, str]) -> ReportedFinding:
+    first, every = group.members[0], (*group.members, *group.others)
+    place = f" on {join_names(group.nodes)}" if group.nodes else ""
+    if group.nodes:
+        subject = Subject("node", ", ".join(group.nodes))
+    else:
+        subject = Subject("account", group.account) if group.account else Subject("cluster", first.name)
+    if group.account:
+        place += f" in account {names.get(group.account) or group.account}"
+    objects = first_few(dict.fromkeys(each.finding.subject.name for each in group.members), _MOST_NAMED)
+    more = f" {plural(len(group.others), 'finding')} of other checks may have the same cause." if group.others else ""
+    finding = Finding(
+        title=f"{len(group.members):,} {first.symptom}{place}",
+        detail=f"These are {objects}. Their common cause is unknown.{more}",
+        subject=subject,
+        nodes=tuple(sorted({node for each in every for node in each.finding.nodes})),
+        evidence=tuple(islice(_evidence(every), _MOST_EVIDENCE)),
+        remedies=tuple(_remedies(group.members)),
+    )
+    # a single finding of the check can have the same subject
+    id_ = finding_id(first.code, replace(finding, subject=replace(subject, kind=f"summary of {subject.kind}")))
+    return replace(first, id=id_, finding=finding, symptom="", is_summary=True)
+
+
+def _evidence(items: Sequence[ReportedFinding]) -> Iterator[EvidenceEntry]:
+    for item in items:
+        for entry in item.finding.evidence[:1]:
+            yield replace(entry, actual=f"{item.finding.subject.name}: {entry.actual}")
+
+
+def _remedies(members: Sequence[ReportedFinding]) -> Iterator[Remedy]:
+    """Yield the remedies of the first finding. Those that do not fit all findings say so."""
+    first = members[0].finding
+    for remedy in first.remedies:
+        is_shared = all(remedy in each.finding.remedies for each in members)
+        note = f". This is for {first.subject.name}; each related finding has its own remedy"
+        yield remedy if is_shared else replace(remedy, title=remedy.title + note)
