@@ -44,7 +44,7 @@ from ..remedies.starting import fatal_line
     name="storage-nearly-full",
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM, Kind.STORE, Kind.ACCOUNT_CLAIMS),
-    explained_by=(Because("CF003", Same.NODES),),
+    explained_by=(Because("CF003", Same.NODES), Because("CO005", Same.SUBJECT)),
 )
 def storage_nearly_full(
     cluster: Cluster,
