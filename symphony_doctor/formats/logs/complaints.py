@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
 
@@ -20,7 +21,7 @@ HARMLESS: Final = (
         "A health check, or the doctor that reads a certificate, connects to a port for servers.",
     ),
     (
-        r"parser ERROR.*proto=\W{1,4}(?:GET|HEAD|OPTIONS|x16)",
+        r"parser ERROR.*proto=\W{1,4}(?:GET|HEAD|OPTIONS|x\d\d)",
         "A health check sends HTTP or TLS to a port that expects the NATS protocol.",
     ),
     (
@@ -65,6 +66,7 @@ _STREAM_ALONE: Final = lazy_pattern(r'(?:Filestore \[|\b[Ss]tream[ =]\\?")([^\s\
 _ACCOUNT: Final = lazy_pattern(r'\b(A[A-Z2-7]{55})\b|\b[Aa]ccount:? \\?["\[]([^\s"\]\\/]{1,255})')
 _RAFT_GROUP: Final = lazy_pattern(r"\bS-R\d{1,2}[FM]-\w{8}\b")
 _LONGEST: Final = 2048
+_ZEROS: Final = str.maketrans("123456789", "0" * 9)
 
 
 class Concern(Struct, frozen=True):
@@ -90,38 +92,40 @@ def read_complaint(line: str) -> tuple[str, str] | None:
     connection = _CONNECTION.match(text)
     start = connection.end() if connection else 0
     message = text[start:].strip()
-    if not message or _harmless().search(message, 0, _LONGEST):
+    if not message or _is_harmless(_shape(message)):
         return None
     return text[:start], _PRIVATE.sub("…", message, 1)
 
 
-@lru_cache(maxsize=1)
-def _harmless() -> re.Pattern[str]:
-    return re.compile("|".join(pattern for pattern, _ in HARMLESS))
+def _shape(message: str) -> str:
+    """Return a message with equal digits, so that the lines of a flood are judged once."""
+    return message[:_LONGEST].translate(_ZEROS)
+
+
+@lru_cache(maxsize=256)
+def _is_harmless(shape: str) -> bool:
+    return any(re.search(pattern, shape) for pattern, _ in HARMLESS)
+
+
+@lru_cache(maxsize=256)
+def _overall(shape: str) -> Concern:
+    """Return the concern of all messages with these words, whatever objects they name."""
+    pattern = " ".join(_WORD.findall(_VARIABLE.sub(" ", shape))[:_MOST_WORDS])
+    return Concern(pattern, "", "", "", _ROUTINE.search(shape) is not None, _REFUSAL.search(shape) is not None)
 
 
 def concern_of(message: str) -> Concern:
     """Return what a message is about."""
-    return _concern_of(message[:_LONGEST])
-
-
-@lru_cache(maxsize=256)
-def _concern_of(message: str) -> Concern:
+    message = message[:_LONGEST]
     if named := _STREAM.search(message):
         # in a message about a request, the subject stands in the place of the stream
         account, stream = named[1], "" if "." in named[2] else named[2]
     else:
         found, alone = _ACCOUNT.search(message), _STREAM_ALONE.search(message)
         account, stream = found[1] or found[2] if found else "", alone[1] if alone else ""
-    group = _RAFT_GROUP.search(message)
-    return Concern(
-        pattern=" ".join(_WORD.findall(_VARIABLE.sub(" ", message))[:_MOST_WORDS]),
-        account=account.partition("/")[0],
-        stream=stream,
-        raft_group=group[0] if group else "",
-        is_routine=_ROUTINE.search(message) is not None,
-        is_refusal=_REFUSAL.search(message) is not None,
-    )
+    group = _RAFT_GROUP.search(message) if "S-R" in message else None
+    account, raft_group = account.partition("/")[0], group[0] if group else ""
+    return replace(_overall(_shape(message)), account=account, stream=stream, raft_group=raft_group)
 
 
 class Tally(Struct):
@@ -149,7 +153,7 @@ class Tallies:
     def add(self, connection: str, message: str, at: float | None, where: str) -> None:
         """Count a line for the object that it names, and for all objects together."""
         concern = concern_of(message)
-        overall = Concern(concern.pattern, "", "", "", concern.is_routine, concern.is_refusal)
+        overall = replace(concern, account="", stream="", raft_group="")
         for key in dict.fromkeys((concern, overall)):
             tally = self.by_concern.pop(key, None)
             if tally is None or (at is not None and tally.times and at - tally.times[-1] > self._silence):
