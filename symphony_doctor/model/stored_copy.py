@@ -51,7 +51,7 @@ class Affected(Struct, frozen=True):
 class StoredCopy(Struct, frozen=True, gc=False):
     """The result for one copy. ``size`` is the bytes of its blocks, and ``compared`` the number of other copies.
 
-    ``checked`` is the bytes whose checksums were computed; other blocks were only compared.
+    ``unchecked`` is the bytes that were only compared, without their checksums.
     ``affected`` are the messages that are damaged, missing, or different from those of the other copies. With
     ``is_contested`` the copy can have messages that the others lack. ``unverified`` is why it was not verified in full.
     """
@@ -59,7 +59,7 @@ class StoredCopy(Struct, frozen=True, gc=False):
     account: str
     stream: str
     size: int = 0
-    checked: int = 0
+    unchecked: int = 0
     compared: int = 0
     damage: tuple[BlockDamage, ...] = ()
     affected: Affected = Affected()
