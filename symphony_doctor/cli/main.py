@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 COMMANDS = {
     "run": "Diagnose a cluster.",
+    "verify": "Check the stored messages, and compare them between replicas.",
     "fix": "Repair a cluster; view or undo repairs.",
     "credentials": "Write credentials of the system account to a file.",
     "join": "Turn one instance into a cluster, or add nodes, without data loss.",

@@ -13,7 +13,7 @@ GROUPS: Final = {
     ),
     "Access to NATS": (
         *("creds", "nkey", "context", "no_seeds", "tlsca", "tlscert", "tlskey"),
-        *("offline", "timeout", "gentle"),
+        *("offline", "timeout", "gentle", "rate"),
     ),
     "Report": ("format_", "json", "output", "verbose", "quiet", "no_color", "fail_on", "baseline"),
     "Checks": ("selected", "ignored", "checks_directories", "samples", "interval"),

@@ -9,6 +9,8 @@ from functools import wraps
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from symphony_doctor.cli.discovery import add_discovered, discover, labelled_in, with_peers
 from symphony_doctor.cli.inventory import (
     InventoryTargets,
@@ -166,6 +168,8 @@ def evidence_options(*, samples: int) -> Callable[[Callable[..., int]], Callable
         @wraps(command)
         def with_request(**options: Any) -> int:  # noqa: ANN401 - as click hands them over
             request = request_of(**{name: options.pop(name) for name in _NAMES})
+            # `verify` and `fix` pass it to the callback of `run`
+            request = replace(request, verification=options.pop("verification", None))
             return command(request=request, **options)
 
         decorated: Callable[..., int] = with_request

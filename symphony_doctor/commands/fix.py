@@ -13,8 +13,10 @@ from symphony_doctor.cli.repair_options import read_repair_options
 from symphony_doctor.cli.request import EVIDENCE, request_of
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands import run as diagnosis
+from symphony_doctor.commands.verify import RATE, verification_of
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.prompts import confirm
+from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
@@ -41,6 +43,10 @@ def _fix(ctx: click.Context, /, saved: Path | None, **options: Any) -> int | Non
     callback = diagnosis.command.callback
     if callback is None:
         raise TypeError("run has no callback")
+    streams, rate = options.pop("verified"), options.pop("rate")
+    if rate is not None and not streams:
+        raise UsageError("--rate works only with --verify")
+    options["verification"] = verification_of(streams, rate) if streams else None
     status = callback(**options, fix=True, saved=saved, say_on_stdout=options["format_"] == "terminal")
     return int(status)
 
@@ -58,6 +64,13 @@ command = click.Group(
             type=UserPath(),
             help="Repair only findings of this JSON report that still exist.",
         ),
+        click.Option(
+            ["--verify", "verified"],
+            metavar="STREAM",
+            multiple=True,
+            help="Verify the messages of this stream in place of Symphony's small buckets. Can be repeated.",
+        ),
+        RATE,
     ],
 )
 

@@ -7,6 +7,8 @@ from functools import lru_cache
 
 from msgspec import Struct
 
+from symphony_doctor.model.evidence import Missing
+
 
 class NodeState(StrEnum):
     """Whether a node's server is running, as far as is known."""
@@ -169,6 +171,22 @@ class Moment(Struct, frozen=True):
     is_over: bool = False
 
 
+class Verified(Struct, frozen=True):
+    """What `verify` has read. ``size`` is the bytes of all copies, ``unchecked`` those that were only compared.
+
+    ``alone`` counts the replicated streams of which only one copy was read. ``skipped`` has the reason for each stream
+    with a copy that was not verified.
+    """
+
+    nodes: tuple[str, ...]
+    streams: int
+    copies: int
+    size: int
+    unchecked: int
+    alone: int
+    skipped: tuple[tuple[str, Missing], ...]
+
+
 class Overview(Struct, frozen=True):
     """The cluster at a glance: routes between every two nodes, streams with the faulty ones first, moments by time."""
 
@@ -176,6 +194,7 @@ class Overview(Struct, frozen=True):
     routes: tuple[RouteView, ...] = ()
     streams: tuple[Placement, ...] = ()
     moments: tuple[Moment, ...] = ()
+    verified: Verified | None = None
 
 
 EMPTY = Overview()

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.overview import NodeState
+from symphony_doctor.model.overview import NodeState, Verified
 from symphony_doctor.model.reason import Reason, sentence
 from symphony_doctor.model.report import (
     CheckResult,
@@ -30,6 +30,7 @@ from symphony_doctor.reports._problems import Problem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, one_line, plural
 from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
+from symphony_doctor.reports.verified import verified_lines
 
 
 class MuteLine(Struct, frozen=True):
@@ -181,6 +182,8 @@ def _verdict(report: Report) -> Verdict:
         still = f"No new problem{_since(report)}; {_remaining(len(left))}{muted_words(report)}"
         worst = max(item.severity for item in left)
         return Verdict(". ".join([still, *doubts]), worst, proven=False, has_skipped=has_skipped)
+    if (verified := report.overview.verified) is not None and not report.findings:
+        return _verified_verdict(report, verified, doubts)
     checks = f"{plural(passed, 'check')} passed"
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
     if doubts and (read := _seen_from(report)):
@@ -199,6 +202,18 @@ def _verdict(report: Report) -> Verdict:
     return Verdict(
         f"Healthy: {checks}{skipped}{notes}{muted_words(report)}", severity, proven=True, has_skipped=idle > 0
     )
+
+
+def _verified_verdict(report: Report, verified: Verified, doubts: list[str]) -> Verdict:
+    """Judge a verification without findings. It says nothing about the health of the cluster."""
+    if not verified.copies:
+        return Verdict("No stream was verified", None, proven=False, has_skipped=True)
+    streams = plural(verified.streams, "stream")
+    text = f"No damage found in {streams} on {listing(verified.nodes, 3)}{muted_words(report)}"
+    if report.is_unproven or report.is_interrupted or report.problems or report.results_of(Status.CRASHED):
+        text = ". ".join([f"{text}, but not everything was verified", *doubts])
+        return Verdict(text, None, proven=False, has_skipped=True)
+    return Verdict(text, None, proven=True)
 
 
 def access_problems(report: Report) -> tuple[str, ...]:
@@ -294,6 +309,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
         *(Line("Threshold", text) for text in threshold_words(report)),
         *([Line("Access", words)] if (words := access_words(report)) else ()),
         Line("Read", _evidence_summary(report)),
+        *(Line(label, text) for label, text in verified_lines(report.overview.verified)),
         *_missing_evidence(report),
         *(Line("Unavailable", one_line(why), loud=True) for why in report.unseen),
         *(Line("Differs", one_line(text), loud=True) for text in report.differences),

@@ -15,6 +15,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources import load_balancer
+from symphony_doctor.sources.content.verification import with_stored_copies
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
 from symphony_doctor.sources.discovery.container import address_map_of
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
@@ -117,13 +118,12 @@ async def collect(
     if describing.done():
         # a pod that has never restarted has no previous log
         files = [replace(each, pod=describing.result().get(each.directory, _NO_POD)) for each in files]
+    mask = redact or partial(secret_values.mask, fingerprint=fingerprint)
     files, given = await do(
         "logs",
         "reading",
         seconds,
-        partial(
-            with_logs, request, nodes, files, hosts, redact or partial(secret_values.mask, fingerprint=fingerprint)
-        ),
+        partial(with_logs, request, nodes, files, hosts, mask),
         partial(without_logs, files),
     )
     there = await do(
@@ -149,7 +149,8 @@ async def collect(
     files = await store_state.with_unused(files, systems, deadline)
     rest: list[Observation] = [*given, *balancers, *_claims(request)]
     if not request.network:
-        return [*await _with_states(files, systems, request, None), *rest]
+        files = await _with_states(files, systems, request, None)
+        return [*await with_stored_copies(request, files, (), hosts, mask), *rest]
     signers = await find_signers(files, systems, Deadline.after(seconds)) if request.uses_seeds else Signers()
     pacer = Pacer(is_gentle=request.is_gentle)
     reading = Reading(
@@ -165,7 +166,7 @@ async def collect(
     is_unlisted = store_state.is_unlisted(seen)
     if is_unlisted or store_state.is_needed(files, seen):
         files = await _with_states(files, systems, request, read_config if is_unlisted else None, seen)
-    return [*files, *rest, *seen]
+    return [*await with_stored_copies(request, files, seen, hosts, mask), *rest, *seen]
 
 
 async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str, Evidence[Pod]]:

@@ -18,6 +18,13 @@ from symphony_doctor.sources.observation import Address, Sample
 from symphony_doctor.sources.progress import ProgressControl
 
 
+class Verification(Struct, frozen=True):
+    """The streams whose messages are verified; all if there are no ``names``. ``rate`` is in bytes per second."""
+
+    names: tuple[str, ...] = ()
+    rate: int | None = None
+
+
 class Request(Struct, frozen=True):
     """Targets and limits of a run. ``seconds`` is the deadline of each node, not the sum of them.
 
@@ -71,6 +78,8 @@ class Request(Struct, frozen=True):
     """these options name the nodes; they were not found on this machine"""
     earlier: Sample | None = None
     """the first sample, while a later one is taken"""
+    verification: Verification | None = None
+    """``None`` for Symphony's own buckets, while they are small"""
 
     @property
     def is_live(self) -> bool:

@@ -14,6 +14,7 @@ from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Doctor, OkToStop
@@ -42,6 +43,7 @@ def with_fix_commands(
     ``options`` reach the cluster, and ``services`` are the commands that control its nodes, by directory.
     """
     offers = _Offers(cluster, request, services)
+    options = (*_verified(cluster, request), *options)
     built_in = {each.code for each in report.results if each.origin == BUILT_IN_ORIGIN}
     roots, every = (Counter(each.code for each in found) for found in (report.roots, report.findings))
     most = max(_ALIKE, min(_MOST_PLANNED, _PLANNED_STREAMS // max(1, len(cluster.streams))))
@@ -64,6 +66,17 @@ def with_fix_commands(
         return found.with_remedies(_with(each, command) if each is remedy else each for each in found.finding.remedies)
 
     return replace(report, findings=tuple(map(offered, report.findings)))
+
+
+def _verified(cluster: Cluster, request: Request) -> Iterator[str]:
+    """Yield the options with which `fix` finds again what `verify` has found, without reading the other streams."""
+    if request.verification is None:
+        return
+    stores = (node.stored_copies.value for node in cluster.nodes if isinstance(node.stored_copies, Seen))
+    for name in sorted({each.stream for store in stores for each in store.copies if each.is_faulty}):
+        yield from ("--verify", name)
+    if request.verification.rate is not None:
+        yield from ("--rate", str(request.verification.rate))
 
 
 def _with(remedy: Remedy, command: tuple[str, ...]) -> Remedy:

@@ -20,7 +20,8 @@ def next_command(report: Report, cluster: Cluster, request: Request) -> tuple[st
     down = {node.name for node in cluster.nodes if node.is_down}
     unread = {node.name for node in cluster.nodes if node.directory is None}
     if unread & {gap.node for gap in gaps} and "--ssh" not in request.options and _has_other_hosts(cluster, request):
-        return (*_RUN, *request.options, "--ssh")
+        names = request.verification.names if request.verification is not None else None
+        return (*(_RUN if names is None else ("symphony-doctor", "verify", *names)), *request.options, "--ssh")
     is_lacking = any(gap.missing.reason is Reason.NO_CREDENTIALS and gap.node not in down for gap in gaps)
     if not is_lacking or not request.network or report.has_unread_config:
         return ()

@@ -70,7 +70,8 @@ def run(order: dict[str, object], files: list[int]) -> None:
 def load() -> None:
     """Import every module of the doctor."""
     for module in pkgutil.walk_packages(symphony_doctor.__path__, "symphony_doctor."):
-        if not module.name.endswith("__main__"):
+        # NumPy starts threads, which a fork does not keep
+        if not module.name.endswith(("__main__", "highway_lanes")):
             importlib.import_module(module.name)
 
 

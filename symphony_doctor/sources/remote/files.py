@@ -35,8 +35,9 @@ from symphony_doctor.sources.remote.script import (
     Status,
     add_answers,
     request,
+    round_of,
 )
-from symphony_doctor.sources.remote.session import Answering
+from symphony_doctor.sources.remote.session import Answering, RemoteSession
 
 
 class RemoteLog(Struct, frozen=True):
@@ -291,6 +292,20 @@ class RemoteFiles:
             self._refuse_no_directory()
         why = f"the configuration includes more than {MOST_ROUNDS} levels of files"
         raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
+
+    async def exchange(self, lines: Iterable[str], deadline: Deadline) -> bytes:
+        """Return the answer to one round of the script, without keeping it. Raises ``UnreachedError``."""
+        async with self._fetching:
+            if (failure := self.lost or self.without_shell) is not None:
+                raise UnreachedError(failure)
+            try:
+                answer = await self.session.ask(round_of(lines), deadline)
+            except UnreachedError as error:
+                self.lost = error.missing
+                raise
+            if isinstance(self.session, RemoteSession):
+                self.session.renew_limit()
+            return answer
 
     async def _fetch(self, wanted: Iterable[Query], deadline: Deadline) -> None:
         """Fetch what is wanted, or the first of it, together with what others want by now."""

@@ -15,6 +15,11 @@ with a dot, and is answered in the same order:
     g path      what is there, its inode, size and time, and the end of its content
     V           the processes of servers at once, in the same form, without threads and limits
     J unit      the newest entries of the unit in the journal, a line of JSON each
+    B bytes dir the lines of ls for the blocks of the streams in dir that follow, then the SHA-256 of those below bytes
+    b names     the names of these streams, with spaces between them
+    H path      its SHA-256, or nothing
+    F bytes     the size that the next file is cut at
+    f path      its content and a plus sign, which is missing after an error; alone in its round
     W           nothing; the processes of servers follow later
 
 These are written to the error output, between two marks, while other questions are answered: a disk that hangs holds up
@@ -30,7 +35,7 @@ import os
 import re
 import stat
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
@@ -97,6 +102,12 @@ log() {
   printf '%s%s%s %s %s %s %s\n' "$k" "$r" "$h" "$i" "$s" "$m" "$c"
   [ "$c" -eq 0 ] || { tail -c "$c" "$1" 2>/dev/null; cat /dev/zero 2>/dev/null; } | head -c "$c"
 }
+blocks() {
+  for e do shift; what "./$e/msgs"; [ "$k" = n ] || set -- "$@" "./$e/msgs"; done
+  [ $# -gt 0 ] || { echo +; return; }
+  QUOTING_STYLE=literal find "$@" \( -name msgs -o -type f -name '*.blk' \) -exec ls -ldn {} + && echo +
+  find "$@" -type f -name '*.blk' -size -"$left"c -exec sha256sum {} +
+}
 answer() {
   case $1 in
   P) what "$2"; echo "$k$r$h" >&3;;
@@ -108,11 +119,15 @@ answer() {
   D) line "$(df -Pk "$2" 2>/dev/null | tail -n 1) $(stat -f -c '%c %d %T' "$2" 2>/dev/null)|$(
     stat -Lc '%i %Z %z' "$2" 2>/dev/null)" >&3;;
   N) echo $(sed -n "$listens" /proc/net/tcp /proc/net/tcp6 2>/dev/null) >&3;;
-  G) left=$2;;
+  G|F) left=$2;;
   g) what "$2"; log "$2" >&3;;
   V) listed 2>/dev/null >&3; echo >&3; echo . >&3;;
   J) t=; command -v timeout >/dev/null 2>&1 && t='timeout 3'
     { $t journalctl --unit="$2" JOURNAL 2>/dev/null | head -c JOURNAL_BYTES | grep '^{'; echo .; } >&3;;
+  B) left=${2%% *}; q=${2#* };;
+  b) (cd "$q" && blocks $2) >&3 2>/dev/null; echo . >&3;;
+  H) line "$(sha256sum <"$2")" 2>/dev/null >&3;;
+  f) [ -f "$2" ] && [ ! -h "$2" ] && head -c "$left" "$2" 2>/dev/null >&3 && printf + >&3 || printf - >&3;;
   W) { o=$(servers 2>/dev/null); printf 'MARK%s\nMARK' "$o" >&2; } >/dev/null 3>&- &;;
   esac
 }
@@ -273,8 +288,12 @@ def script(mark: str) -> bytes:
 
 def request(asks: tuple[Query, ...]) -> bytes:
     """Return what is sent for a round of questions."""
-    lines = ["go", *(line for ask in asks for line in ask.lines), "."]
-    return b"".join(os.fsencode(line) + b"\n" for line in lines)
+    return round_of(line for ask in asks for line in ask.lines)
+
+
+def round_of(lines: Iterable[str]) -> bytes:
+    """Return the lines of some questions as a round."""
+    return b"".join(os.fsencode(line) + b"\n" for line in ("go", *lines, "."))
 
 
 def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes) -> None:

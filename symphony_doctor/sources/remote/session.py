@@ -178,6 +178,10 @@ class RemoteSession:
             raise UnreachedError(self._late()) from None
         return self._unpacked(packed)
 
+    def renew_limit(self) -> None:
+        """Let the host send ``LIMIT`` more bytes, because the last answer is not kept."""
+        self._spent = self._ends.received = 0
+
     async def processes(self, deadline: Deadline) -> bytes | None:
         """Return what the script reports of the host's server processes, while it answers questions or hangs."""
         if self._transport is not None and not self._ends.said_all.is_set():

@@ -1,0 +1,32 @@
+"""What `verify` has read, and what it has left out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from symphony_doctor.model.overview import Verified
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.reports._words import listing, one_line, plural
+
+_MOST_REASONS = 5
+
+
+def verified_lines(verified: Verified | None) -> Iterator[tuple[str, str]]:
+    """Yield the label and the text of each line."""
+    if verified is None:
+        return
+    if verified.copies:
+        copies = f"{verified.copies:,} {'copy' if verified.copies == 1 else 'copies'}"
+        yield "Verified", f"{plural(verified.streams, 'stream')}, {copies}, {size_words(verified.size)}"
+    if verified.unchecked:
+        hint = "For their checksums too, run verify on one of these nodes with symphony-doctor[fast] installed"
+        yield "Compared only", f"{size_words(verified.unchecked)} are identical on several nodes. {hint}"
+    if verified.alone:
+        yield "Not compared", f"only one replica of {plural(verified.alone, 'stream')} was read"
+    by_reason: dict[str, list[str]] = {}
+    for stream, missing in verified.skipped:
+        by_reason.setdefault(missing.why, []).append(stream)
+    for why, streams in list(by_reason.items())[:_MOST_REASONS]:
+        yield "Not verified", one_line(f"{listing(streams, 3)}: {why}")
+    if len(by_reason) > _MOST_REASONS:
+        yield "Not verified", f"further streams, for {plural(len(by_reason) - _MOST_REASONS, 'other reason')}"

@@ -1,0 +1,101 @@
+"""The effort of a verification: its rate, its progress, and which checksums it computes."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
+
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.sources.progress import Progress
+from symphony_doctor.sources.request import Verification
+
+if TYPE_CHECKING:
+    from symphony_doctor.formats.nats.message_block import Checksums
+
+_IN_A_RUN: Final = 96 * 1024
+"""Bytes whose checksums a diagnosis computes without a suspicion: some hundredths of a second in plain Python."""
+
+_SPARE: Final = 4 * 1024 * 1024
+"""Bytes of identical blocks whose checksums `verify` computes in plain Python: about a second."""
+
+_WHO: Final = "stores"
+
+
+class StoppedError(Exception):
+    """Nobody waits for the result any more."""
+
+
+class Effort:
+    """Paces one thread that reads blocks. ``verification`` is ``None`` in a diagnosis."""
+
+    def __init__(self, verification: Verification | None, progress: Progress) -> None:
+        self.is_requested = verification is not None
+        self.total = 0
+        """the bytes of all blocks, as far as they are known"""
+        self.busy_until = time.monotonic()
+        """when the thread last made progress, or will end its pause"""
+        self._rate = verification.rate if verification is not None else None
+        self._progress = progress
+        self._stop = threading.Event()
+        self._left = _SPARE if self.is_requested else _IN_A_RUN
+        self._done = 0
+        self._began = self._due = time.monotonic()
+        self._shown = ""
+
+    def stop(self) -> None:
+        """Make the thread end before its next block."""
+        self._stop.set()
+        self._hide()
+
+    def spend(self, stream: str, size: int) -> None:
+        """Wait until the rate allows to read ``size`` bytes, and show the progress. Raises ``StoppedError``."""
+        now = time.monotonic()
+        if self._rate is not None:
+            # the work since the last block counts as a part of the pause, but a stall earns no burst
+            self._due = max(self._due + size / self._rate, now)
+        self.busy_until = max(self._due, now)
+        if self.is_requested and stream and not self._stop.is_set():
+            self._show(stream, now)
+        if self._stop.wait(self.busy_until - now):
+            raise StoppedError
+        self._done += size
+
+    def checksums(self, size: int, *, has_twin: bool, is_suspect: bool) -> Checksums | None:
+        """Return the function for the checksums of a block, or ``None`` if they are not worth their time.
+
+        A block ``has_twin`` if another node has the same bytes, which two disks do not get wrong in the same way.
+        """
+        if self.is_requested and self._fast is not None:
+            return self._fast
+        if not is_suspect and (has_twin or not self.is_requested):
+            if size > self._left or (has_twin and not self.is_requested):
+                return None
+            self._left -= size
+        from symphony_doctor.formats.nats.message_block import plain_checksums  # noqa: PLC0415 - most runs need none
+
+        return plain_checksums
+
+    @cached_property
+    def _fast(self) -> Checksums | None:
+        # its threads for linear algebra would only take memory
+        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+        try:
+            from symphony_doctor.formats.nats.highway_lanes import checksums  # noqa: PLC0415 - NumPy is optional
+        except (ImportError, RuntimeError):  # the second on a processor that NumPy was not built for
+            return None
+        return checksums
+
+    def _hide(self) -> None:
+        if self._shown:
+            self._progress.ends(_WHO, self._shown)
+
+    def _show(self, stream: str, now: float) -> None:
+        total = max(self.total, self._done)
+        left = (now - self._began) * (total - self._done) / self._done if self._done else 0.0
+        estimate = f", about {left:.0f} s left" if left >= 1 else ""
+        self._hide()
+        self._shown = f"{size_words(self._done)} of {size_words(total)}{estimate}: {stream}"
+        self._progress.begins(_WHO, self._shown)
