@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from heapq import nlargest
-
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -125,7 +123,7 @@ def _largest(cluster: Cluster, streams: Iterable[StreamState], used: int, *, all
         return state.stored_bytes * (state.config.num_replicas if all_replicas else 1)
 
     parts = []
-    for state in nlargest(_MOST_NAMED, streams, key=size):
+    for state in sorted(streams, key=size, reverse=True)[:_MOST_NAMED]:
         if used > 0 and size(state) >= _NOTABLE * used:
             settings = dict(state.config.settings)
             is_limited = any(limit_of(settings, key) > 0 for key in ("max_bytes", "max_msgs", "max_age"))

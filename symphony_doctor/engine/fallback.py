@@ -21,7 +21,7 @@ def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence
     fallbacks = {each.check.code for each in outcomes if each.check.is_fallback}
     found = explain(outcomes)
     subjects = {each.finding.subject for each in found if each.code not in fallbacks and each.severity > Severity.INFO}
-    covered = {owner for subject in subjects for owner in _with_owners(subject)}
+    covered = {each for subject in subjects for each in _objects(subject)}
     explained = {
         (each.code, each.finding)
         for each in found
@@ -46,9 +46,10 @@ def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence
     )
 
 
-def _with_owners(subject: Subject) -> Iterator[Subject]:
-    """Yield a stream or an account, and for a consumer its stream."""
-    if subject.kind in {"stream", "account"}:
+def _objects(subject: Subject) -> Iterator[Subject]:
+    """Yield an account, a stream or the stream of a consumer. Some log lines name a stream without its account."""
+    if subject.kind == "account":
         yield subject
-    elif subject.kind == "consumer":
-        yield Subject("stream", subject.name.partition(" > ")[0], subject.account)
+    elif subject.kind in {"stream", "consumer"}:
+        stream = subject.name.partition(" > ")[0]
+        yield from (Subject("stream", stream, subject.account), Subject("stream", stream))

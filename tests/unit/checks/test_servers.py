@@ -61,6 +61,8 @@ def test_sv004_near_miss_a_server_that_has_just_started() -> None:
 
 
 def test_sv004_near_miss_each_sample_has_another_new_stream() -> None:
+    """A client creates streams, and each fails the health check during its first election."""
+
     def sample(*problems: str) -> Cluster:
         health = Health(ok=False, problems=tuple(f"JetStream stream 'A > {each}" for each in problems))
         return replace(changed(healthy(), "node2", health=Seen(health, "HEALTHZ")), earlier=ONE_SAMPLE)
