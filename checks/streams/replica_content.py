@@ -12,7 +12,9 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Missing,
     Node,
+    Reason,
     Remedy,
     Risk,
     Same,
@@ -52,11 +54,12 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     replace its own: the messages that the leader lacks are then deleted. This happens after a disk lost a part of a
     file, after some nodes were restored from a backup, or when a node comes back that had run alone.
 
-    How it is seen: sequences, number of messages, gaps (num_deleted) and time of the last message on each server (JSZ).
-    Two healthy servers differ while nothing is written, by --samples 2 or because the last message is 20 s old. Or
-    a copy has removed more messages than another one that is at least as far, which also shows while clients write.
-    Or a copy is longer than the leader's and its last message is older. The finding names the copy that lacks messages,
-    also if it is the leader's. If each copy has messages of its own, it names the minority.
+    How it is seen: first and last sequence, number of messages, gaps (num_deleted) and time of the last message on each
+    server (JSZ). The copies differ while nothing is written. Or, while clients write, a copy has removed more messages
+    than its position in the log explains, or stores nothing although it counts as current. Or a copy is longer than
+    the leader's and its last message is older. If one sample cannot decide, the doctor takes a second one 2 s later.
+    The finding names the copy that lacks messages, also if it is the leader's. If each copy has messages of its own,
+    it names the minority.
 
     What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
     have missed a deletion. Those messages then come back with the repair.
@@ -72,6 +75,9 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     _, gaps = known(cluster, lambda node: node.health)
     yield from gaps
     copies = Copies(cluster)
+    if copies.doubtful:
+        names = listing(dict.fromkeys(each.name for each in copies.doubtful))
+        yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"the replicas of {names} differ"))
     for node in cluster.nodes:
         votes = [vote for vote in copies.votes if any(copy.node == node.name for copy in vote.odd)]
         if votes:

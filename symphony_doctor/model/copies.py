@@ -7,17 +7,21 @@ from functools import cached_property
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Discard
 from symphony_doctor.model.copy_comparison import CLOCKS, Comparison, Copy, copy_of, is_other_history
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import Position, Stream, StreamState
+from symphony_doctor.model.jetstream import Position, Replica, Stream, StreamState
 
 __all__ = ["Conflict", "Copies", "Copy", "Cost", "Vote", "copy_of", "is_other_history", "stream_states"]
 
 _QUIET: Final = 20.0
 """Seconds without a message after which all copies of a stream are the same."""
+
+_REACHED: Final = 2.0
+"""Seconds within which a leader has contact with a replica: it sends a heartbeat each second."""
 
 _UNKNOWN_CLOCK: Final = 40.0
 """Assumed lag in seconds of a server's clock that was not read."""
@@ -80,8 +84,21 @@ class Copies:
     @cached_property
     def votes(self) -> tuple[Vote, ...]:
         """The replicated streams whose copies differ and will not become the same."""
-        found = (self._vote(stream) for stream in self._cluster.streams if self._may_differ(stream))
-        return tuple(each for each in found if each is not None)
+        return tuple(each for each in map(self._vote, self._unequal) if each is not None)
+
+    @cached_property
+    def doubtful(self) -> tuple[Stream, ...]:
+        """The streams whose copies look different in the only sample. A second one decides whether they are."""
+        if self._earlier is not None:
+            return ()
+        decided = {(each.stream.account, each.stream.name) for each in self.votes}
+        return tuple(
+            each for each in self._unequal if (each.account, each.name) not in decided and self._is_doubtful(each)
+        )
+
+    @cached_property
+    def _unequal(self) -> tuple[Stream, ...]:
+        return tuple(filter(self._may_differ, self._cluster.streams))
 
     def cost(self, discards: Iterable[Discard]) -> Cost:
         """Return the messages that are lost if all these copies are discarded."""
@@ -148,9 +165,43 @@ class Copies:
             return False
         return any(
             (state.messages, state.last_sequence) != (leader.messages, leader.last_sequence)
+            or (state.messages and state.first_sequence != leader.first_sequence)
             or abs(state.last_at - leader.last_at) > CLOCKS
             for _, state in self.reported(stream)
         )
+
+    def _is_doubtful(self, stream: Stream) -> bool:
+        comparison = self._comparison(stream)
+        leader = comparison.copies.get(self._leader(stream))
+        return leader is not None and any(
+            (copy.is_current and comparison.is_behind_for_long(leader, copy))
+            or comparison.seems_to_lack(copy, leader)
+            or (copy.node in self._healthy and comparison.seems_to_lack(leader, copy))
+            for copy, _ in self._followers(stream, comparison.copies)
+        )
+
+    def _followers(self, stream: Stream, copies: Mapping[str, Copy]) -> Iterator[tuple[Copy, Replica]]:
+        """Yield the copies that servers report of the replicas which the leader can reach."""
+        for replica in stream.state.replicas if stream.state is not None else ():
+            copy = copies.get(self._node_names.get(replica.name, ""))
+            is_reached = not replica.offline and (replica.current or 0 < replica.active < _REACHED)
+            if copy is not None and copy.messages is not None and is_reached:
+                yield copy, replica
+
+    def _keeping_up(self, stream: Stream, comparison: Comparison, before: Mapping[str, Copy]) -> Iterator[Copy]:
+        """Yield the replicas that have stored every message of the earlier sample, but do not count as current.
+
+        Under load, a leader reports a replica as current only at times. A server can be unhealthy because of another
+        stream. Its copy then counts only against itself: it may have missed deletions.
+        """
+        leader = comparison.copies.get(self._leader(stream))
+        highest = max((each.last for each in before.values()), default=0)
+        for copy, replica in self._followers(stream, comparison.copies):
+            then = before.get(copy.node)
+            if leader is None or then is None or copy.last < highest or not (replica.current or copy.last > then.last):
+                continue
+            if copy.node in self._healthy or (copy.removed > leader.removed and not comparison.is_consumed):
+                yield copy
 
     def _vote(self, stream: Stream) -> Vote | None:
         comparison, name = self._comparison(stream), self._leader(stream)
@@ -188,10 +239,13 @@ class Copies:
                 *((state.created_at, state.led_since) if state else ()),
             )
             is_quiet = 0 < max(times, default=0.0) < self._quiet_since
-            return Comparison(stream.config, copies, {}, is_quiet=is_quiet)
+            return Comparison(stream.config, copies, {}, now=self._now, is_quiet=is_quiet)
         before = {name: copy_of(name, state) for name, state in self._earlier.reported(stream)}
         seconds = self._cluster.observed_at - self._cluster.earlier.get().observed_at
-        return Comparison(stream.config, copies, before, seconds=seconds)
+        comparison = Comparison(stream.config, copies, before, now=self._now, seconds=seconds)
+        current = {each.node: replace(each, is_current=True) for each in self._keeping_up(stream, comparison, before)}
+        comparison.copies = copies | current
+        return comparison
 
     def of(self, stream: Stream) -> dict[str, Copy]:
         """Return the known copies of a stream by node, from the servers or else from the disks."""
@@ -230,9 +284,16 @@ class Copies:
     @cached_property
     def _quiet_since(self) -> float:
         """The time before which a message has reached every replica, by the slowest clock of a server."""
+        return self._cluster.observed_at + min((0.0, *self._offsets(-_UNKNOWN_CLOCK))) - _QUIET
+
+    @cached_property
+    def _now(self) -> float:
+        """The time of the sample by the fastest clock of a server."""
+        return self._cluster.observed_at + max(self._offsets(0.0), default=0.0)
+
+    def _offsets(self, unknown: float) -> Iterator[float]:
         servers = (node.server for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
-        offsets = (each.value.clock_offset if isinstance(each, Seen) else -_UNKNOWN_CLOCK for each in servers)
-        return self._cluster.observed_at + min((0.0, *offsets)) - _QUIET
+        return (each.value.clock_offset if isinstance(each, Seen) else unknown for each in servers)
 
     @cached_property
     def _earlier(self) -> Copies | None:

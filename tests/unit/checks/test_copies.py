@@ -10,10 +10,12 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Command, Copies, Discard, Operation, Prediction, Remedy, Risk, Seen
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.explain import explain
+from symphony_doctor.engine.lasting import unconfirmed
 from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.server import Health
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
 
 from .judging import found, only, silent, with_streams
@@ -170,7 +172,128 @@ def test_js016_near_miss_messages_are_removed_while_the_servers_are_asked(
 ) -> None:
     """The leader has always removed more than its replicas."""
     assert silent("JS016", written(before, now, **settings))
-    assert silent("JS016", replace(written(before, now, **settings), earlier=ONE_SAMPLE))
+    assert not judge("JS016", replace(written(before, now, **settings), earlier=ONE_SAMPLE)).findings
+
+
+BUCKET = {"max_msgs_per_subject": "1", "deny_delete": "true"}
+AGED = {"max_age": str(3600 * 10**9)}
+
+
+def asks_again(copies: tuple[Numbers, ...], ago: float = 0.1, **settings: str) -> bool:
+    """Tell whether one sample with these numbers leads to a second one."""
+    outcome = judge("JS016", with_numbers({FIRST: copies}, ago=ago, **settings))
+    assert not outcome.findings
+    return bool(unconfirmed([outcome]))
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "settings"),
+    [
+        pytest.param(
+            ((100, 1, 100), (100, 1, 100), (98, 1, 103)),
+            ((200, 1, 200), (201, 1, 201), (200, 1, 205)),
+            {},
+            id="the short copy is asked last",
+        ),
+        pytest.param(
+            ((50, 1, 900), (50, 1, 901), (49, 1, 920)),
+            ((50, 1, 1900), (50, 1, 1901), (49, 1, 1911)),
+            BUCKET,
+            id="a busy bucket lacks one key",
+        ),
+        pytest.param(
+            ((90, 11, 100), (90, 11, 100), (80, 12, 101)),
+            ((90, 21, 110), (90, 21, 110), (78, 23, 110)),
+            AGED,
+            id="a gap while messages expire",
+        ),
+        pytest.param(
+            ((9, 92, 100), (9, 92, 100), (7, 92, 100)),
+            ((9, 92, 100), (9, 92, 100), (7, 92, 100)),
+            {"retention": '"workqueue"'},
+            id="a work queue lacks two jobs",
+        ),
+    ],
+)
+def test_js016_fault_one_sample_raises_a_doubt_and_the_second_confirms_it(
+    before: tuple[Numbers, ...], now: tuple[Numbers, ...], settings: dict[str, str]
+) -> None:
+    assert asks_again(before, **settings)
+    assert only("JS016", written(before, now, **settings)).nodes == ("node3",)
+
+
+def test_js016_fault_copies_of_8_5_and_5_messages_just_after_the_last_one() -> None:
+    copies = ((8, 1, 8), (5, 1, 5), (5, 1, 5))
+    assert asks_again(copies, ago=3)
+    assert found("JS016", written(copies, copies))
+
+
+def test_js016_fault_a_current_replica_stores_nothing_while_clients_write() -> None:
+    cluster = written(((90, 1, 90), (90, 1, 90), (70, 1, 70)), ((99, 1, 99), (99, 1, 99), (70, 1, 70)))
+    assert only("JS016", cluster).nodes == ("node3",)
+
+
+def test_js016_fault_copies_differ_only_in_their_first_sequence() -> None:
+    """One has lost its first message, the others a later one."""
+    assert only("JS016", with_numbers({FIRST: ((9, 1, 10), (9, 1, 10), (9, 2, 10))})).decision
+
+
+def test_js016_fault_the_leader_reports_a_busy_replica_as_not_current() -> None:
+    def lagging(_: str, state: StreamState) -> StreamState:
+        return replace(state, replicas=tuple(replace(each, current=False, lag=2) for each in state.replicas))
+
+    cluster = written((WHOLE, WHOLE, SHORT), ((230, 1, 230), (230, 1, 230), (197, 1, 230)))
+    assert only("JS016", with_streams(cluster, lagging)).nodes == ("node3",)
+
+
+def test_js016_fault_the_server_of_the_short_copy_is_unhealthy_for_another_reason() -> None:
+    copies = (WHOLE, WHOLE, SHORT)
+    unhealthy = Seen(Health(ok=False, problems=("JetStream consumer 'A > B > C' is not current",)), "HEALTHZ")
+    assert only("JS016", changed(written(copies, copies), "node3", health=unhealthy)).nodes == ("node3",)
+    # it may be behind with a deletion
+    assert silent("JS016", changed(written(*[(SHORT, SHORT, WHOLE)] * 2), "node3", health=unhealthy))
+
+
+@pytest.mark.parametrize(
+    ("copies", "settings"),
+    [
+        pytest.param(((103, 1, 103), (100, 1, 100), (101, 1, 101)), {}, id="messages are added"),
+        pytest.param(((50, 1, 903), (50, 1, 900), (50, 1, 901)), BUCKET, id="keys are overwritten"),
+        pytest.param(((50, 54, 103), (50, 51, 100), (50, 52, 101)), {"max_msgs": "50"}, id="a limit removes messages"),
+        pytest.param(((90, 14, 103), (90, 11, 100), (89, 13, 101)), AGED, id="messages expire"),
+    ],
+)
+def test_an_ordinary_busy_stream_needs_no_second_sample(copies: tuple[Numbers, ...], settings: dict[str, str]) -> None:
+    assert not asks_again(copies, **settings)
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "settings"),
+    [
+        pytest.param(
+            ((89, 12, 100), (90, 11, 100), (90, 11, 100)),
+            ((89, 12, 100), (90, 11, 100), (90, 11, 100)),
+            AGED,
+            id="the oldest message has expired on one server",
+        ),
+        pytest.param(
+            ((10, 91, 100), (10, 91, 100), (60, 41, 100)),
+            ((10, 101, 110), (10, 101, 110), (45, 66, 110)),
+            {"retention": '"workqueue"'},
+            id="the replica of a consumer is seconds behind",
+        ),
+        pytest.param(
+            ((900, 1, 1000), (900, 1, 1000), (890, 1, 1001)),
+            ((500, 1, 1100), (500, 1, 1100), (493, 1, 1102)),
+            BUCKET,
+            id="a bucket is compacted",
+        ),
+    ],
+)
+def test_js016_near_miss_a_difference_in_both_samples_that_will_pass(
+    before: tuple[Numbers, ...], now: tuple[Numbers, ...], settings: dict[str, str]
+) -> None:
+    assert silent("JS016", written(before, now, **settings))
 
 
 KEY = ((SYMPHONY, FIRST),)
