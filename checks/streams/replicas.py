@@ -55,6 +55,7 @@ class _Fault(Struct, frozen=True):
 @check(
     "JS003",
     name="replica-unhealthy",
+    symptom="streams lack a current replica",
     severity=Severity.ERROR,
     transient=True,
     needs=(Kind.JETSTREAM,),

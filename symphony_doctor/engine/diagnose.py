@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from symphony_doctor import __version__
 from symphony_doctor.engine.expiry import certificate_expiries, jwt_expiries
 from symphony_doctor.engine.explain import explain
+from symphony_doctor.engine.fallback import without_explained
 from symphony_doctor.engine.lasting import run_lasting
 from symphony_doctor.engine.mute import mute
 from symphony_doctor.engine.overview import overview_of
@@ -60,6 +61,7 @@ def report_of(
     surroundings: Surroundings | None = None,
 ) -> Report:
     """Return the report of checks that have run. A second sample, ``later``, decides which remedies are safe."""
+    outcomes = without_explained(outcomes, cluster)
     selected_checks = tuple(each.check for each in outcomes)
     report = Report(
         doctor_version=__version__,

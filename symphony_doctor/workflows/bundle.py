@@ -36,6 +36,7 @@ from symphony_doctor.bundles.write import clean, complete, fit, pack
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import os_error_message, replace_file
 from symphony_doctor.engine.diagnose import coverage, diagnose
+from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.model.cluster import Cluster
@@ -76,7 +77,8 @@ def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> tuple[
 
 
 def _report_file(name: str, format_: str, report: Report, verbosity: int = 0) -> BundleFile:
-    return BundleFile(name, FORMATS[format_](report, verbosity=verbosity).encode("utf-8", "backslashreplace"))
+    document = FORMATS[format_](summarise(report, format_), verbosity=verbosity)
+    return BundleFile(name, document.encode("utf-8", "backslashreplace"))
 
 
 def readable_texts(

@@ -19,6 +19,7 @@ from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.engine.diagnose import diagnose, report_of
 from symphony_doctor.engine.lasting import run_lasting, unconfirmed
+from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
@@ -212,7 +213,7 @@ def write(
 ) -> None:
     """Write the report to standard output or to a file; a secret that this run has read is masked in it."""
     # before it is a document: there, lines are broken, and a secret with them
-    report, masked = known.clean_value(report)
+    report, masked = known.clean_value(summarise(report, format_))
     if format_ == "json":
         from symphony_doctor.reports.json_v1 import to_json_parts
 
