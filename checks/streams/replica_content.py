@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -15,28 +14,19 @@ from symphony_doctor.api import (
     Missing,
     Node,
     Reason,
-    Remedy,
-    Risk,
     Same,
-    Seen,
     Severity,
-    Stream,
     Subject,
     Vote,
     check,
     known,
-    quorum_of,
 )
 
-from ..common.wording import DIVIDED, account_words, listing, verb
-from ..remedies.commands import nats, option
-from ..remedies.replicas import fetch_again, refill, replicas_of
+from ..common.wording import DIVIDED, listing, verb
+from ..remedies.replicas import rebuild
 
 _MOST_EVIDENCE = 50
 """Streams that a finding names in its evidence."""
-
-_MOST_REMEDIES = 5
-"""Streams that a finding has a remedy of their own for: the next report has the next ones."""
 
 
 @check(
@@ -115,48 +105,8 @@ def _finding(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) ->
             if own.node == node.name
             for other in vote.kept
         ),
-        remedies=_remedies(cluster, copies, node, votes),
+        remedies=rebuild(cluster, copies, node, votes),
         decision=f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
         if contested
         else "",
     )
-
-
-def _remedies(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> tuple[Remedy, ...]:
-    """Choose the next step. A new replica gets its messages from the leader, so a copy that stays must lead first."""
-    # where the node leads and alone differs, its stop is enough for that
-    misled = [vote for vote in votes if not vote.is_leader_kept and len(vote.odd) > 1]
-    if not misled and _can_fetch(cluster, node):
-        own = {(vote.stream.account, vote.stream.name) for vote in votes}
-        cost = copies.cost((replicas_of(cluster, node),))
-        if all((each.stream.account, each.stream.name) in own for each in cost.conflicts):
-            return (fetch_again(cluster, node, [vote.stream for vote in votes]),)
-    misled = [vote for vote in votes if not vote.is_leader_kept]
-    if misled:
-        return tuple(
-            _lead(cluster, vote.stream, whole)
-            for vote in misled[:_MOST_REMEDIES]
-            if (whole := next((cluster.node(copy.node) for copy in vote.kept if copy.is_current), None)) is not None
-        )
-    # with its Raft logs the node would give up the best copy of another stream
-    return tuple(refill(cluster, vote.stream) for vote in votes[:_MOST_REMEDIES] if _can_fetch(cluster, node))
-
-
-def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:
-    """Let a node lead. The next step waits for the next report: servers before 2.11 elect any replica."""
-    options = (*option("--preferred", node.peer_name), "-f")
-    return Remedy(
-        f"Make {node.name} the leader of {stream.name}, with credentials of account "
-        f"{account_words(cluster, stream.account)}. Do not restart a node. Then run symphony-doctor again",
-        (replace(nats("stream", "cluster", "step-down", name=stream.name, options=options), account=stream.account),),
-        Risk.DISRUPTIVE,
-        "stream.move-leader",
-        (("account", stream.account), ("leader", node.peer_name), ("stream", stream.name)),
-    )
-
-
-def _can_fetch(cluster: Cluster, node: Node) -> bool:
-    """Return whether the other nodes have a quorum without this one."""
-    quorum = quorum_of(cluster)
-    others = [each for each in cluster.nodes if each.name in quorum.members and each.is_up and each is not node]
-    return len(others) >= quorum.needed and isinstance(node.system_account, Seen)
