@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import combinations
 
-from msgspec.structs import replace
 from symphony_doctor.api import (
-    AnyStep,
     Because,
     Cluster,
     EvidenceEntry,
@@ -27,9 +25,10 @@ from symphony_doctor.api import (
     known,
 )
 
-from ..common.route_targets import address_of, are_connected
+from ..common.route_targets import are_connected
 from ..common.wording import DOWN, ISOLATED, listing
-from ..remedies.commands import probe_address, restart
+from ..remedies.commands import restart
+from ..remedies.network import port_probes
 
 _MOVING = frozenset({State.CONTRADICTORY, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED})
 
@@ -94,7 +93,7 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=(
                 Remedy(
                     f"Check that {one.name} and {other.name} can connect to each other's route port",
-                    (*_port_probes(cluster, other, one), *_port_probes(cluster, one, other)),
+                    (*port_probes(cluster, other, one), *port_probes(cluster, one, other)),
                 ),
                 _restart(one),
             ),
@@ -113,8 +112,8 @@ def _isolated(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
             Remedy(
                 f"Check that {node.name} and the other nodes can connect to each other's route port",
                 (
-                    *(command for each in others for command in _port_probes(cluster, each, node)),
-                    *_port_probes(cluster, node, others[0]),
+                    *(command for each in others for command in port_probes(cluster, each, node)),
+                    *port_probes(cluster, node, others[0]),
                 ),
             ),
             _restart(node),
@@ -133,13 +132,6 @@ def _routes_of(node: Node, wanted: Iterable[Node]) -> Iterator[EvidenceEntry]:
         names = sorted(route.remote_name for route in node.routes.value)
         actual = f"routes to {listing(names)}" if names else "no routes"
         yield EvidenceEntry(node.name, "ROUTEZ", f"a route to {listing(each.name for each in wanted)}", actual)
-
-
-def _port_probes(cluster: Cluster, target: Node, source: Node) -> Iterator[AnyStep]:
-    """Yield the command that tries the route port of a node from another one, where its address is known."""
-    address = address_of(cluster, target.name)
-    if address is not None:
-        yield replace(probe_address(address), node=source.name)
 
 
 def _restart(node: Node) -> Remedy:

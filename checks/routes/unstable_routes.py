@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
-    AnyStep,
     Because,
     Cluster,
     EvidenceEntry,
     Finding,
     Gap,
-    Inspect,
     Iterator,
     Kind,
     LogEvent,
@@ -21,6 +19,7 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    is_address,
     known,
 )
 
@@ -28,10 +27,14 @@ from ..common.clocks import last_start
 from ..common.ongoing_complaints import recent_events
 from ..common.route_targets import host_of
 from ..common.wording import SLOW_SERVER, by_server_name, listing, minute_words
-from ..remedies.commands import LIST_SERVERS, is_host
+from ..remedies.commands import LIST_SERVERS
+from ..remedies.network import pings
 
 _RESTARTED = 10.0
 """Seconds after the start of a server within which others notice that it had been away."""
+
+_LOG_PRECISION = 1.0
+"""Seconds by which a line can seem later than the connection that followed it."""
 
 
 @check(
@@ -39,7 +42,12 @@ _RESTARTED = 10.0
     name="route-unstable",
     severity=Severity.WARNING,
     needs=(Kind.LOG,),
-    explained_by=(*SLOW_SERVER, Because("SV008", Same.CLUSTER), Because("RT004", Same.CLUSTER)),
+    explained_by=(
+        *SLOW_SERVER,
+        Because("SV008", Same.CLUSTER),
+        Because("RT004", Same.CLUSTER),
+        Because("RT011", Same.NODES),
+    ),
 )
 def route_unstable(
     cluster: Cluster, *, least_losses: float = 3, recent_seconds: float = 3600
@@ -52,6 +60,8 @@ def route_unstable(
     How it is seen: the log contains 'Router connection closed' with 'Read Error', 'Write Error', 'Stale Connection' or
     'Slow Consumer' at least least_losses times for one server, with less than an hour between them, the last time
     within recent_seconds. Losses before the last start of the other server do not count.
+    A health check of the route port causes the same line, with only an address. So an address counts only if a route
+    to it was reconnected after the line (ROUTEZ), or else if it is in the routes of nats.config.
 
     What else it could be: a machine that was suspended several times.
 
@@ -64,12 +74,35 @@ def route_unstable(
     servers = by_server_name(cluster)
     lost: dict[tuple[str, ...], list[tuple[str, LogEvent]]] = {}
     for name, event in recent_events(cluster, logs, LogKind.ROUTE_LOST, recent_seconds):
-        other = servers.get(event.peer)
-        if event.count >= least_losses and not _is_restart(cluster.node(name), other, event):
-            pair = tuple(sorted({name, other.name if other else event.peer}))
+        node = cluster.node(name)
+        peer = _peer(cluster, node, event) if node is not None and event.count >= least_losses else None
+        other = servers.get(peer or "")
+        if peer is not None and not _is_restart(node, other, event):
+            pair = tuple(sorted({name, other.name if other else peer}))
             lost.setdefault(pair, []).append((name, event))
     if lost:
         yield _unstable(cluster, lost)
+
+
+def _peer(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
+    """Return the name of the server whose route was lost; ``None`` if the connection was not one of a server."""
+    host = event.peer.strip("[]")
+    if not is_address(host) or event.peer in by_server_name(cluster):
+        return event.peer
+    routes = node.routes.value if isinstance(node.routes, Seen) else ()
+    if not any(route.details for route in routes):
+        return _configured_at(cluster, node, host)
+    since = cluster.observed_at - (event.last_at or 0.0) + _LOG_PRECISION
+    renewed = (route for route in routes for each in route.details if each.host == host and each.age <= since)
+    return next((route.remote_name for route in renewed), None)
+
+
+def _configured_at(cluster: Cluster, node: Node, host: str) -> str | None:
+    """Return the server name of the only node that a node has a route to at that host."""
+    routes = node.configured_routes.value if isinstance(node.configured_routes, Seen) else ()
+    names = {name for route in routes if host_of(route.address) == host for name in route.targets} - {node.name}
+    other = cluster.node(names.pop()) if len(names) == 1 else None
+    return other.peer_name if other is not None else None
 
 
 def _is_restart(node: Node | None, other: Node | None, event: LogEvent) -> bool:
@@ -98,20 +131,7 @@ def _unstable(cluster: Cluster, lost: dict[tuple[str, ...], list[tuple[str, LogE
         remedies=(
             Remedy(
                 "Check the network between these nodes for packet loss, and firewalls for time limits",
-                (*_pings(cluster, next(iter(lost))), LIST_SERVERS),
+                (*pings(cluster, next(iter(lost))), LIST_SERVERS),
             ),
         ),
     )
-
-
-def _pings(cluster: Cluster, pair: tuple[str, ...]) -> Iterator[AnyStep]:
-    """Give the command that shows packet loss from one node to another, where its address is known."""
-    for name in pair:
-        node = cluster.node(name)
-        if node is None or not isinstance(node.configured_routes, Seen):
-            continue
-        for route in node.configured_routes.value:
-            host = host_of(route.address)
-            if set(route.targets) & set(pair) - {name} and is_host(host):
-                yield Inspect(("ping", "-c", "100", "-i", "0.2", host), is_inside=True, node=name)
-                return
