@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import combinations, permutations
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -139,7 +140,8 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     What it means: the two nodes connect only if a third node knows both. If that node is down during a restart, they do
     not find each other. If there is no chain of routes between two nodes, the cluster is split, which is an error. It
     is also an error if the two nodes know each other but do not connect. A third node sends them an IP address, and
-    their certificates may contain only host names.
+    their certificates may contain only host names. One route to a load balancer, or to a name for all nodes, is not
+    enough. It can lead a server to itself, and the server then stops trying.
 
     How it is seen: cluster.routes in nats.config, or the URLs in VARZ; the doctor matches each address to a node by the
     server name at that address, by the port, or by the host.
@@ -153,6 +155,12 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     values, gaps = known(cluster, lambda node: node.configured_routes)
     yield from gaps
+    common = {(route.address, route.targets) for seen in values.values() for route in seen.value}
+    if len(common) == 1 and len(values) > 1 and all(seen.value for seen in values.values()):
+        only, targets = common.pop()
+        if len(targets) != 1:
+            yield _through_balancer(cluster, only, values)
+            return
     apart = _apart(cluster) if not gaps else False
     for node in cluster.nodes:
         if node.name not in values:
@@ -177,6 +185,28 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
                 remedies=(_add_route(node.name, other, address),),
                 severity=Severity.ERROR if apart or never_met else None,
             )
+
+
+def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tuple[ConfiguredRoute, ...]]]) -> Finding:
+    """Report nodes whose only route is one address that is not the address of a single node."""
+    reporting = [node for node in cluster.nodes if isinstance(node.routes, Seen)]
+    is_split = not all(are_connected(one, other) for one, other in combinations(reporting, 2))
+    return Finding(
+        title=f"The nodes have no routes to each other, only to {address}",
+        detail="A load balancer or a name for all nodes can lead a server to itself, and the server then stops trying. "
+        + ("Some nodes are not connected now." if is_split else "The cluster can split at any restart."),
+        subject=Subject("route", address),
+        nodes=tuple(routes),
+        evidence=tuple(
+            EvidenceEntry(node, seen.value[0].where, "a route to each other node", address)
+            for node, seen in routes.items()
+        ),
+        remedies=(
+            edit("nats.config", routes, f"replace {address} in cluster.routes with the address of each other node"),
+        ),
+        severity=Severity.ERROR if is_split else None,
+        former_subjects=tuple(Subject("route", f"{one} -> {other}") for one, other in permutations(routes, 2)),
+    )
 
 
 def _never_met(cluster: Cluster, node: Node, name: str) -> bool:

@@ -3,7 +3,7 @@
 Believed, in this order: the server name that answers at the address; the address that a node advertises;
 the node whose host is written there; the one node that listens on that port; the one node left over that
 does not itself list the address, as each node lists all the others. What is left then may be a further
-name of a node: see ``aliases``.
+name of a node: see ``aliases``. The node that answers at a load balancer proves nothing.
 """
 
 from __future__ import annotations
@@ -62,13 +62,16 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
     listeners = [heard for member in everyone if (heard := _listener(member, greeting)) is not None]
     addresses = list(dict.fromkeys(each.address for routes in listed.values() for each in routes))
     targets: dict[str, str] = {}
+    answering = {address: _answering(address, everyone, probes) for address in addresses}
+    balancers = {each for each in addresses if _is_balancer(each, answering[each], own, listeners, probes)}
     for address in addresses:
-        target = _answering(address, everyone, probes) or _configured(address, addresses, own, listeners)
+        target = None if address in balancers else answering[address]
+        target = target or _configured(address, addresses, own, listeners)
         if target is not None:
             targets[address] = target
     _eliminate(addresses, targets, own, listeners)
     shared = further_names(addresses, targets, own, listeners, probes)
-    expected = tuple(_expected([each for each in addresses if each not in shared], targets, own, probes))
+    expected = tuple(_expected([each for each in addresses if each not in {*shared, *balancers}], targets, own, probes))
     placed = {*targets, *shared, *dict(expected)}
     shared |= own_names([each for each in addresses if each not in placed], targets, own, listeners, probes)
     return RouteMap(listed, targets, expected, shared)
@@ -113,6 +116,22 @@ def _answering(address: str, members: Iterable[NodeDraft], probes: Mapping[str, 
     by_name = [member for member in members if member.server_name == probe.value.server_name]
     found = by_id or by_name
     return found[0].node.name if len(found) == 1 else None
+
+
+def _is_balancer(
+    address: str,
+    answering: str | None,
+    own: Mapping[str, frozenset[str]],
+    listeners: list[Listener],
+    probes: Mapping[str, Evidence[RouteGreeting]],
+) -> bool:
+    """Tell whether the only route of all nodes leads to the answering node by chance: it is not that node's address."""
+    listener = next((each for each in listeners if each.node == answering), None)
+    if listener is None or len(own) == 1 or any(listed != {address} for listed in own.values()):
+        return False
+    host, port = split(address)
+    hosts = {url.rpartition(":")[0].strip("[]") for url in probes[address].get().connect_urls}
+    return port != listener.port or host not in hosts
 
 
 def _configured(

@@ -162,9 +162,13 @@ def _stored_names(members: list[NodeDraft], addresses: Iterable[str]) -> set[str
 
 
 def _has_stored_peers(members: list[NodeDraft], routes: RouteMap) -> bool:
-    """Tell whether the servers that greet are all the peers on a disk, where no server reports the meta group."""
+    """Tell whether the servers that greet are all the peers on a disk, where no server reports the meta group.
+
+    If no server greets, the directories count instead.
+    """
     size, peers = stored_peers(member.node for member in members)
-    names = [*(member.server_name for member in members if member.server_id), *(name for _, name in routes.expected)]
+    present = [member for member in members if member.server_id] or members
+    names = [*(member.server_name for member in present), *(name for _, name in routes.expected)]
     return not _meta_peers(members) and 0 < size <= len(peers) and peers <= {peer_id(name) for name in names if name}
 
 
