@@ -243,7 +243,13 @@ def _set_aside(account: str, paths: Mapping[str, str]) -> Remedy:
     severity=Severity.ERROR,
     transient=True,
     needs=(Kind.ACCOUNTS, Kind.JETSTREAM, Kind.SYSTEM_ACCOUNT),
-    explained_by=(*AT_RISK, *DIVIDED, Because("CF006", Same.NODES), Because("CF004", Same.NODES)),
+    explained_by=(
+        *AT_RISK,
+        *DIVIDED,
+        Because("CF006", Same.NODES),
+        Because("CF004", Same.NODES),
+        Because("AC012", Same.ACCOUNT),
+    ),
 )
 def account_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An account has streams that its users cannot reach.

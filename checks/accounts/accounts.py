@@ -38,6 +38,7 @@ from symphony_doctor.api import (
     known,
 )
 
+from ..common.deletions import partial_deletions
 from ..common.ongoing_complaints import duration
 from ..common.trust import account_flaw, account_issuers, is_trusted, partly_listed_keys, retired_keys
 from ..common.wording import DIVIDED, account_words, listing, verb
@@ -108,9 +109,10 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
         each.key for each in cluster.accounts if cluster.observed_at - (each.token.issued_at or 0) < spreading_seconds
     }
     refused = _refused_everywhere(cluster)
+    deleted = {each.token.subject for each in partial_deletions(cluster)}
     for account in every:
-        # no node needs a JWT that every node refuses: AC003 reports it
-        if account in refused:
+        # no node needs a JWT that every node refuses (AC003), and a push would undo a deletion (AC012)
+        if account in refused or account in deleted:
             continue
         # a server deletes the file of an expired account (ID006), and takes no notice of other names
         if account in expired or not is_account_key(account):

@@ -43,7 +43,7 @@ from ..remedies.commands import restart_commands
         Because("JS006", Same.CLUSTER),
         Because("CF002", Same.CLUSTER),
         # Symphony's own account
-        *(Because(code, Same.ACCOUNT) for code in ("AC008", "AC005", "AC001", "AC003")),
+        *(Because(code, Same.ACCOUNT) for code in ("AC008", "AC005", "AC001", "AC003", "AC012")),
         Because("AC009", Same.CLUSTER),
     ),
     compares=True,

@@ -54,6 +54,7 @@ _UNSET = "(not set)"
         Because("JS002", Same.NODES | Same.SUBJECT),
         Because("JS003", Same.NODES | Same.SUBJECT),
         Because("AC001", Same.NODES | Same.ACCOUNT),
+        Because("AC012", Same.ACCOUNT),
         Because("AC003", Same.NODES | Same.ACCOUNT),
     ),
     compares=True,

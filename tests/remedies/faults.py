@@ -288,24 +288,38 @@ async def as_many_streams_as_allowed(lab: Lab, account: str) -> None:
 
 async def restored(lab: Lab, account: str) -> None:
     """Delete an account, and push its JWT again as it was."""
-    owner, identity = common.user(lab, account), lab.keys.identity
+    await delete_account(lab, account)
+    async with lab.system_client() as system:
+        await control.push_account(system, common.user(lab, account).jwt, expect=len(lab.nodes))
+
+
+async def deletion_missed(lab: Lab, account: str, node: str) -> None:
+    """Delete an account while a node is down, and start the node."""
+    await lab.stop_node(node)
+    await common.settle_without(lab, node)
+    await delete_account(lab, account)
+    await lab.start_node(node)
+
+
+async def delete_account(lab: Lab, account: str) -> None:
+    """Delete an account on the nodes that run."""
+    owner, identity, running = common.user(lab, account), lab.keys.identity, len(lab.urls())
     claims = {
         "sub": public_of_seed(identity.operator_seed),
         "nats": {"accounts": [owner.key], "type": "generic", "version": 2},
     }
     request = jwt_make.encode(claims, identity.operator_seed, issued_at=int(time.time()))
     async with lab.system_client() as system:
-        await control.ask_servers(system, "$SYS.REQ.CLAIMS.DELETE", request.encode(), expect=len(lab.nodes))
+        await control.ask_servers(system, "$SYS.REQ.CLAIMS.DELETE", request.encode(), expect=running)
 
         async def complaint() -> str | None:
-            held = await control.claims(system, expect=len(lab.nodes))
+            held = await control.claims(system, expect=running)
             if any(owner.key in each for each in held.values()):
                 return "a resolver has it"
-            served = await control.streams(system, expect=len(lab.nodes))
+            served = await control.streams(system, expect=running)
             return "a server has its streams" if any(owner.key in each for each in served.values()) else None
 
         await control.until(complaint, within=10)
-        await control.push_account(system, owner.jwt, expect=len(lab.nodes))
 
 
 async def signing_key_retired(lab: Lab) -> None:

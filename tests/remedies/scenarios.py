@@ -218,6 +218,17 @@ _FURTHER = (
     Scenario("account-nearly-full", (step(faults.nearly_full, "alice"),)),
     Scenario("account-with-all-streams", (step(faults.as_many_streams_as_allowed, "bob"),)),
     Scenario("account-restored", (step(faults.restored, "bob"),)),
+    Scenario(
+        "deletion-missed",
+        (step(faults.deletion_missed, "bob", "node3"),),
+        remedies=dict.fromkeys(("AC005", "AC008"), "If the account was deleted"),
+        gone=_ALL_OF_BOB,
+    ),
+    Scenario(
+        "deletion-undone",
+        (step(faults.deletion_missed, "bob", "node3"),),
+        remedies={"AC012": "If the account is still needed"},
+    ),
     Scenario("signing-key-retired", (faults.signing_key_retired,)),
     Scenario("corrupt-snapshot", (step(faults.corrupt_snapshot, "node2"),)),
     Scenario("two-corrupt-snapshots", (step(faults.corrupt_snapshot, "node2"), step(faults.corrupt_snapshot, "node3"))),
