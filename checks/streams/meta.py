@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    has_gateways,
     known,
     name_of_peer,
     peer_id,
@@ -60,6 +61,8 @@ _CHECK_SERVERS = Remedy(
         *ISOLATED,
         Because("RT001", Same.CLUSTER),
         Because("RT006", Same.NODES),
+        Because("RT011", Same.NODES),
+        Because("JS033", Same.CLUSTER, severity=Severity.ERROR),
         Because("JS017", Same.NODES),
         Because("DL003", Same.NODES),
         *LESS_REDUNDANT,
@@ -106,7 +109,8 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         EvidenceEntry(node, "JSZ", "the same leader on all servers", leader or "no leader")
         for node, leader in sorted(leaders.items())
     )
-    if not named and quorum_of(cluster).size > cluster.size and has_no_stream(cluster, cluster.nodes):
+    is_alone = not named and not has_gateways(cluster)
+    if is_alone and quorum_of(cluster).size > cluster.size and has_no_stream(cluster, cluster.nodes):
         yield _never_formed(cluster, evidence)
         return
     if not named:
@@ -126,7 +130,8 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         remedies=(
             *(_try_packets(cluster, without[0]) if len(named) == 1 else ()),
             _CHECK_SERVERS,
-            *(() if named else (rescue(len(leaders) // 2 + 1, lost_peers(cluster)),)),
+            # behind a gateway that is down, the other peers may have a leader: a forced quorum would be a second one
+            *((rescue(len(leaders) // 2 + 1, lost_peers(cluster)),) if is_alone else ()),
         ),
     )
 
@@ -213,7 +218,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: the meta leader lists an unreachable peer. Its name does not match any given directory, any server
     that responds, or any address in the routes. Without the system account, the peers are those in the log of the meta
-    group on a running node.
+    group on a running node. In a cluster with gateways, such a peer can belong to another cluster: see JS033.
 
     What else it could be: a node that is permanently down and was removed from all routes. Or a renamed node: its old
     name remains as a peer.
@@ -228,7 +233,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     names, nameless = known(cluster, lambda node: node.server_name)
     yield from nameless
     found = _leading(values, names) if values else _stored(cluster)
-    if found is None:
+    if found is None or has_gateways(cluster):
         return
     leader, where, meta = found
     # a node whose own name is not known may be called by that of the peer it is

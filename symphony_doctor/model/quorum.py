@@ -76,7 +76,7 @@ def has_gateways(cluster: Cluster) -> bool:
 
 
 def _active(view: MetaView, *, is_leader: bool) -> frozenset[str]:
-    """Return the ids of the peers that take part in a meta group. Only its leader knows when each last responded."""
+    """Return the ids of the peers that take part in a meta group. Only the leader reports their last response."""
     return frozenset(
         each.peer or peer_id(each.name)
         for each in view.replicas

@@ -20,7 +20,8 @@ def stopping_lines(found: Stopping, size: int) -> Iterator[str]:
             yield f"Yes: {names} {'is' if len(found.nodes) == 1 else 'are'} already down."
         else:
             yield f"Yes: {names} can be stopped now."
-        yield f"{found.peers_left} of {size} nodes remain up, {found.peers_needed} are needed."
+        counted = f"{size + found.remote_peers} peers" if found.remote_peers else f"{size} nodes"
+        yield f"{found.peers_left} of {counted} remain up, {found.peers_needed} are needed."
         if found.weakened:
             yield f"{plural(found.weakened, 'stream')} will have fewer replicas until {names} is back."
         if found.mirrors:

@@ -68,6 +68,8 @@ class Stopping(Struct, frozen=True):
     """pods whose store may not be on a persistent volume"""
     is_blind: bool = False
     """the quorum would be lost only if nodes whose state is unknown are down"""
+    remote_peers: int = 0
+    """the peers of the meta group behind gateways"""
 
     @property
     def keeps_quorum(self) -> bool:
@@ -120,6 +122,7 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
         nodes=nodes,
         peers_left=left,
         peers_needed=quorum.needed,
+        remote_peers=len(quorum.remote),
         is_blind=left < quorum.needed <= quorum.size - absent,
         unavailable=tuple(streams.unavailable),
         weakened=streams.weakened,

@@ -1,0 +1,90 @@
+"""JS033: peers of the meta group that belong to other clusters."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Remedy,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+    plural,
+    quorum_of,
+)
+
+from ..common.wording import DIVIDED, listing, verb
+from ..remedies.commands import REPORT_JETSTREAM, report
+
+
+@check(
+    "JS033",
+    name="meta-remote-peers",
+    severity=Severity.WARNING,
+    needs=(Kind.JETSTREAM, Kind.SERVER_NAME),
+    explained_by=DIVIDED,
+)
+def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The meta group has more peers than the cluster has nodes, because gateways lead to other clusters.
+
+    What it means: all servers with JetStream behind a gateway join the same meta group, and count toward its quorum.
+    If the nodes alone are not a majority, a failure of the gateway stops all changes of streams and consumers here.
+    The doctor does not examine those servers, or the streams on them.
+
+    How it is seen: JSZ lists peers that are not nodes, and a node has gateways in VARZ or nats.config. It is an error
+    if the peers that are up are not a majority.
+
+    What else it could be: a supercluster that was planned; mute the finding then. A peer that is unreachable can also
+    be a node that was removed from this cluster.
+
+    By hand: if the clusters must be independent, connect them as leaf nodes with separate JetStream domains. Removing
+    the gateway is not enough: its servers remain peers. Move their streams, stop them, and remove each peer while the
+    meta group has a leader. Never force a quorum while they run.
+
+    Verify: `nats server report jetstream` lists only the nodes of the cluster.
+    """
+    yield from known(cluster, lambda node: node.jetstream)[1]
+    yield from known(cluster, lambda node: node.server_name)[1]
+    quorum = quorum_of(cluster)
+    if not quorum.remote:
+        return
+    servers = (node.server.value for node in cluster.nodes if isinstance(node.server, Seen))
+    clusters = sorted({name for server in servers for name in server.gateways or ()})
+    lost = [each.name for each in quorum.remote if each not in quorum.remote_up]
+    is_lost = quorum.votes(quorum.members) < quorum.needed
+    spare = len(quorum.members) - quorum.needed
+    without = (
+        "the nodes have no quorum, and streams cannot be created or changed"
+        if spare < 0
+        else f"the meta group tolerates {plural(spare, 'failed node') if spare else 'no failed node'}"
+    )
+    names = listing(each.name for each in quorum.remote)
+    yield Finding(
+        title=f"The meta group has {quorum.size} peers, but the cluster has {plural(cluster.size, 'node')}"
+        + (f"; {listing(lost)} {verb(len(lost), 'is', 'are')} unreachable" if lost else ""),
+        detail=f"The gateways to {listing(clusters) or 'other clusters'} add {names}. The quorum is {quorum.needed}. "
+        f"Without {verb(len(quorum.remote), 'this peer', 'these peers')}, {without}.",
+        subject=Subject("cluster", "remote peers"),
+        nodes=tuple(sorted(quorum.members)),
+        evidence=tuple(
+            EvidenceEntry(
+                each.name, "JSZ, meta_cluster", "a node", "active" if each in quorum.remote_up else "unreachable"
+            )
+            for each in quorum.remote
+        ),
+        remedies=(
+            Remedy(
+                "Check the gateways and the servers of the other clusters. Do not remove a peer that will return"
+                if lost
+                else "Check that this is intended. To keep clusters independent, use leaf nodes with separate domains",
+                (report("gateways"), REPORT_JETSTREAM),
+            ),
+        ),
+        severity=Severity.ERROR if is_lost else None,
+    )
