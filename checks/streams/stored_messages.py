@@ -80,7 +80,7 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from (*_unasked_as_optional(gaps), *_unverified(stores))
     found = {name for copy in verified for name in copy.names}
     for name in sorted({name for store in stores.values() for name in store.value.names} - found):
-        yield Gap(None, Missing.of(Reason.UNREADABLE, name, "no copy of such a stream was verified"))
+        yield Gap(None, Missing.of(Reason.INVALID, detail=f"no copy of a stream {name} was verified"))
     for node in cluster.nodes:
         if damaged := [each for each in _copies(node) if each.damage]:
             yield _finding(cluster, node, damaged, f"{verb(len(damaged), 'is', 'are')} damaged on {node.name}")
@@ -198,16 +198,18 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
     copies = Copies(cluster)
     stored = {(other.name, each.account, each.stream): each for other in cluster.nodes for each in _copies(other)}
     votes = {each: _vote(cluster, copies, stored, each) for each in faulty}
-    ready = {each: vote for each, vote in votes.items() if vote is not None and vote.kept and vote.leader}
-    for remedy in rebuild(cluster, copies, node, list(ready.values())) if ready else ():
+    up = {other.name for other in cluster.nodes if other.is_up}
+    ready = {each: vote for each, vote in votes.items() if vote and any(copy.node in up for copy in vote.kept)}
+    remedies = rebuild(cluster, copies, node, list(ready.values())) if ready else ()
+    for remedy in remedies:
         # the copy can have the only writes of a time when its node ran alone
         is_loss = remedy.action is None and any(each.is_contested for each in ready)
         yield replace(remedy, risk=Risk.DESTRUCTIVE) if is_loss else remedy
-    left = {each: vote for each, vote in votes.items() if each not in ready}
+    left = {each: vote for each, vote in votes.items() if each not in ready or not remedies}
     if waiting := [each.stream for each, vote in left.items() if vote is not None and vote.kept]:
         yield Remedy(
-            f"Start the other nodes before {node.name}, so that an intact copy of {listing(waiting)} leads. "
-            "Then run symphony-doctor verify again, with access to the servers",
+            f"Make sure that the other nodes run, and that an intact copy of {listing(waiting)} leads. Do not start or "
+            f"restart {node.name} before that. Then run symphony-doctor verify again, with access to the servers",
             (),
         )
     if lost := [each.stream for each, vote in left.items() if vote is None or not vote.kept]:

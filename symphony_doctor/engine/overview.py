@@ -7,10 +7,11 @@ from itertools import combinations
 
 from symphony_doctor.engine.moments import moments_of
 from symphony_doctor.engine.placements import placements_of
+from symphony_doctor.engine.verified import verified_of
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.jetstream import Replica
-from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView, Verified
+from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
 
 
 def overview_of(cluster: Cluster) -> Overview:
@@ -20,26 +21,7 @@ def overview_of(cluster: Cluster) -> Overview:
         routes=tuple(_route(one, other) for one, other in combinations(cluster.nodes, 2)),
         streams=placements_of(cluster),
         moments=moments_of(cluster),
-        verified=_verified(cluster),
-    )
-
-
-def _verified(cluster: Cluster) -> Verified | None:
-    """Sum up the stored copies, if their verification was requested."""
-    stores = {node.name: node.stored_copies.value for node in cluster.nodes if isinstance(node.stored_copies, Seen)}
-    if not any(each.is_requested for each in stores.values()):
-        return None
-    every = [copy for each in stores.values() for copy in each.copies]
-    read = [each for each in every if each.unverified is None]
-    single = (cluster.stream(each.account, each.stream) for each in read if not each.compared)
-    return Verified(
-        nodes=tuple(name for name, each in stores.items() if any(copy.unverified is None for copy in each.copies)),
-        streams=len({(each.account, each.stream) for each in read}),
-        copies=len(read),
-        size=sum(each.size for each in read),
-        unchecked=sum(each.unchecked for each in read),
-        alone=len({(each.account, each.name) for each in single if each is not None and each.config.num_replicas > 1}),
-        skipped=tuple(dict.fromkeys((each.stream, each.unverified) for each in every if each.unverified is not None)),
+        verified=verified_of(cluster),
     )
 
 

@@ -14,6 +14,11 @@ LARGEST_BLOCK: Final = 48 * 1024 * 1024
 """Bytes of a block. It has 8 MB at most, unless one message is larger; the server refuses a record above 32 MiB."""
 
 
+def is_named(stream: str, names: tuple[str, ...]) -> bool:
+    """Tell whether a stream is chosen by its own name or by that of its bucket. No names choose all streams."""
+    return not names or stream in names or own_name(stream) in names
+
+
 class DamageKind(StrEnum):
     """The way in which a message block is damaged."""
 

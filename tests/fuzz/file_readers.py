@@ -16,7 +16,8 @@ from symphony_doctor.formats import symphony_config
 from symphony_doctor.formats.logs.digest import LogDigest
 from symphony_doctor.formats.logs.journal import journal_lines
 from symphony_doctor.formats.logs.lines import Clock
-from symphony_doctor.formats.nats import jwt, raft_state
+from symphony_doctor.formats.nats import block_index, jwt, raft_state
+from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums
 from symphony_doctor.formats.nats.raft_state import RaftStateError
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import find as secret_values
@@ -28,6 +29,8 @@ from symphony_doctor.remedies.saved_report import read_saved
 from symphony_doctor.reports.comparison import compare, comparison_json, list_comparison
 from symphony_doctor.sources import load_balancer
 from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.sources.content.block_files import parse_listing
+from symphony_doctor.sources.content.names import names_of
 from symphony_doctor.sources.discovery.compose import find_docker
 from symphony_doctor.sources.discovery.docker import Docker
 from symphony_doctor.sources.discovery.search import Search
@@ -145,6 +148,25 @@ def _raft_log(data: bytes) -> None:
         raft_state.assignments(_sound("raft-snapshot")()[0], (data, data))
 
 
+def _message_block(data: bytes) -> None:
+    for block in (MessageBlock(data, "S", 1, each) for each in (plain_checksums, None)):
+        places = range(len(block.sequences))
+        subjects = [*map(block.subject, places), *(block.subject_at(each.offset) for each in block.damage)]
+        names_of("OBJ_S", subjects, {})
+        assert all(block.record(at) and block.find(block.sequences[at]) == at for at in places)
+
+
+def _block_index(data: bytes) -> None:
+    index = block_index.parse(data)
+    for each in index.blocks if index is not None else ():
+        next(each.messages_after(0), None)
+    if index is not None:
+        index.is_deleted(index.first)
+
+
+_BLOCK_LISTING: Final = b"drwx------ 2 0 0 60 Jan 1 10:00 ./S/msgs\n-rw------- 1 0 0 7 Jan 1 10:00 ./S/msgs/1.blk\n+\n"
+
+
 def _sound(kind: str) -> Callable[[], tuple[bytes, ...]]:
     return partial(samples.files, samples.SOUND / kind)
 
@@ -193,6 +215,9 @@ READERS: Final = {
     "raft-snapshot": Reader(_raft_snapshot, (RaftStateError,), _sound("raft-snapshot")),
     "raft-log": Reader(_raft_log, (RaftStateError,), _sound("raft-log")),
     "raft-peers": Reader(raft_state.parse_peers, (RaftStateError,), _sound("raft-peers")),
+    "message-block": Reader(_message_block, (), _sound("message-block")),
+    "block-index": Reader(_block_index, (), _sound("block-index")),
+    "block-listing": Reader(parse_listing, (), lambda: (_BLOCK_LISTING,)),
     "journal": Reader(_journal, (InputError,), lambda: (JOURNALED * 2,)),
 }
 """By what they read."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
@@ -31,18 +32,21 @@ class StoppedError(Exception):
 class Effort:
     """Paces one thread that reads blocks. ``verification`` is ``None`` in a diagnosis."""
 
-    def __init__(self, verification: Verification | None, progress: Progress) -> None:
+    def __init__(
+        self, verification: Verification | None, progress: Progress, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._clock = clock
         self.is_requested = verification is not None
         self.total = 0
         """the bytes of all blocks, as far as they are known"""
-        self.busy_until = time.monotonic()
+        self.busy_until = clock()
         """when the thread last made progress, or will end its pause"""
         self._rate = verification.rate if verification is not None else None
         self._progress = progress
         self._stop = threading.Event()
         self._left = _SPARE if self.is_requested else _IN_A_RUN
         self._done = 0
-        self._began = self._due = time.monotonic()
+        self._began = self._due = clock()
         self._shown = ""
 
     def stop(self) -> None:
@@ -52,16 +56,20 @@ class Effort:
 
     def spend(self, stream: str, size: int) -> None:
         """Wait until the rate allows to read ``size`` bytes, and show the progress. Raises ``StoppedError``."""
-        now = time.monotonic()
+        now = self._clock()
         if self._rate is not None:
             # the work since the last block counts as a part of the pause, but a stall earns no burst
             self._due = max(self._due + size / self._rate, now)
         self.busy_until = max(self._due, now)
         if self.is_requested and stream and not self._stop.is_set():
             self._show(stream, now)
-        if self._stop.wait(self.busy_until - now):
-            raise StoppedError
+        self.pause(self.busy_until - now)
         self._done += size
+
+    def pause(self, seconds: float) -> None:
+        """Wait so long. Raises ``StoppedError``."""
+        if self._stop.wait(seconds):
+            raise StoppedError
 
     def checksums(self, size: int, *, has_twin: bool, is_suspect: bool) -> Checksums | None:
         """Return the function for the checksums of a block, or ``None`` if they are not worth their time.

@@ -16,9 +16,9 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
-from symphony_doctor.model.jetstream import StreamDirectory, StreamState, own_name
+from symphony_doctor.model.jetstream import StreamDirectory, StreamState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.stored_copy import Affected, StoredCopies, StoredCopy
+from symphony_doctor.model.stored_copy import Affected, StoredCopies, StoredCopy, is_named
 from symphony_doctor.sources.content.block_files import BlockFiles, Listing, LocalBlocks, RemoteBlocks
 from symphony_doctor.sources.content.comparison import Comparison, Fault
 from symphony_doctor.sources.content.effort import Effort, StoppedError
@@ -47,15 +47,8 @@ _STALLED: Final = 120.0
 _MOST_NAMES: Final = 20
 _MOST_DAMAGE: Final = 20
 
-_IN_MEMORY: Final = Missing.of(Reason.NOT_READ, "a memory stream", "has no files, and no request reads one replica")
-
 _Key: TypeAlias = tuple[str, str]
 """The account and the name of a stream."""
-
-
-def _is_named(stream: str, verification: Verification) -> bool:
-    """Tell whether a verification includes a stream, by its own name or by that of its bucket."""
-    return not verification.names or stream in verification.names or own_name(stream) in verification.names
 
 
 async def with_stored_copies(
@@ -141,14 +134,9 @@ class _Work:
                 for each in node.stream_directories.value:
                     if each.name and self._is_chosen(each.name):
                         self._add(node, each, stores[node.directory], server, states, is_any_up=bool(answers))
-                self._results[node.directory] |= {
-                    (account, stream): StoredCopy(account, stream, unverified=_IN_MEMORY)
-                    for (name, account, stream), state in states.items()
-                    if name == server and not state.config.is_file
-                }
 
     def _is_chosen(self, stream: str) -> bool:
-        return stream in SYSTEM_BUCKETS if self._verification is None else _is_named(stream, self._verification)
+        return stream in SYSTEM_BUCKETS if self._verification is None else is_named(stream, self._verification.names)
 
     def _add(
         self,
@@ -231,7 +219,7 @@ class _Work:
         before = faults = first.run()
         if any(each.damage or before[each] for each in readers):
             self._effort.total += sum(each.size for each in readers)
-            time.sleep(_PAUSE)
+            self._effort.pause(_PAUSE)
             again = [(each.replica, each.replica.files.listings(each.replica.folder, [key[1]])[0]) for each in readers]
             if not (later := self._readers(key, again)):
                 return
