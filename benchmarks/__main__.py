@@ -24,6 +24,7 @@ from benchmarks import (
     publishing,
     scaling,
     transports,
+    verifying,
     watching,
 )
 from symphony_doctor.lab.attempts import ATTEMPTS
@@ -46,6 +47,7 @@ def whole() -> None:
     asyncio.run(publishing.main(publishing.ROUNDS, publishing.ACCOUNTS, publishing.STREAMS))
     asyncio.run(joining.main(joining.ACCOUNTS, joining.STREAMS))
     asyncio.run(scaling.main(scaling.ROUNDS, scaling.STREAMS))
+    verifying.main(verifying.ROUNDS, verifying.MEGABYTES, verifying.MESSAGE)
     first_run.main(first_run.ROUNDS)
     transports.main()
 
@@ -62,6 +64,7 @@ def small() -> None:
     asyncio.run(publishing.main(1, 4, 1, seconds=1.0))
     asyncio.run(joining.main(2, 1))
     asyncio.run(scaling.main(1, 5))
+    verifying.main(1, 6, verifying.MESSAGE)
 
 
 if __name__ == "__main__":
