@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from enum import IntEnum
 from typing import Final, NamedTuple, TypeAlias
 
@@ -168,16 +169,17 @@ def last_record(block: bytes) -> Record | None:
 
 
 def assignments(
-    snapshot: bytes | None, blocks: Iterable[bytes], read_config: ReadConfig | None = None
+    snapshot: bytes | None, blocks: Iterable[bytes], read_config: ReadConfig | None = None, *, reaches: int = 0
 ) -> tuple[Assignment, ...]:
     """Return the streams that the meta group knows: those of its snapshot, changed by the log after it.
 
     With ``read_config``, each has its configuration.
     ``blocks`` are the contents of ``msgs/N.blk`` in the order of N. Raises ``RaftStateError``, also where entries are
     missing between the two: a running server makes a new snapshot, and then removes what the log had before it.
+    If it has removed the whole log, only the end shows that: the state must have the entry ``reaches``.
     """
     known: dict[tuple[str, str], Assignment] = {}
-    index = 0
+    index = last = 0
     is_joined = False
     if snapshot is not None:
         index, data = _snapshot(snapshot)
@@ -191,13 +193,34 @@ def assignments(
             entries = tuple(_entries(content))
             if not is_joined and sequence > index + 1 and not any(kind in _SNAPSHOTS for kind, _ in entries):
                 raise RaftStateError(f"the log begins with entry {sequence}; expected {index + 1}")
-            is_joined = True
-            for kind, data in entries:
-                if kind == _Entry.NORMAL:
-                    _apply(known, data, read_config)
-                elif kind in _SNAPSHOTS:
-                    known = _decode_streams(data, read_config)
+            is_joined, last = True, sequence
+            known = _applied(known, entries, read_config)
+    if max(index, last) < reaches:
+        raise RaftStateError(f"the log ends with entry {max(index, last)}; expected {reaches}")
     return tuple(known.values())
+
+
+def _applied(
+    known: dict[tuple[str, str], Assignment], entries: Iterable[tuple[int, bytes]], read_config: ReadConfig | None
+) -> dict[tuple[str, str], Assignment]:
+    for kind, data in entries:
+        if kind == _Entry.NORMAL:
+            _apply(known, data, read_config)
+        elif kind in _SNAPSHOTS:
+            known = _decode_streams(data, read_config)
+    return known
+
+
+def deletions(blocks: Iterable[bytes]) -> dict[tuple[str, str], float]:
+    """Return the streams that the log of the meta group deletes, by account and name, with the time of the entry."""
+    found: dict[tuple[str, str], float] = {}
+    for record in (each for block in blocks for each in records(block)):
+        for kind, data in _entries(record.content):
+            if kind == _Entry.NORMAL and data[:1] == bytes([_Operation.REMOVE_STREAM]):
+                with suppress(*NOT_JSON):
+                    stream = _assignment(msgspec.json.decode(data[1:], type=_Stream), None)
+                    found[stream.account, stream.stream] = record.at
+    return found
 
 
 def _snapshot(content: bytes) -> tuple[int, bytes]:

@@ -11,6 +11,8 @@ import asyncio
 import posixpath
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from math import inf
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -26,7 +28,7 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.reason import Reason
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem, UnreachedError
-from symphony_doctor.sources.node.store import SAMPLE, block_names, unused_store
+from symphony_doctor.sources.node.store import META_LIMIT, SAMPLE, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
@@ -141,7 +143,8 @@ async def with_states(
         if groups := _with_newer_minority(found.values()):
             stored = [node for node in found.values() if _meta(node) is not None]
             keep(stored, await each(stored, partial(_with_logs, groups)))
-    if read_config is not None or is_changing:
+    # without the network, a server can run although none is known to
+    if read_config is not None or is_changing or is_stopped:
         found = await _reconciled(found, file_systems, deadline, adds=read_config is not None)
     known = _assigned(found.values())
     unknown = [node for node in found.values() if _meta(node) is not None and _holds_more(node, known)]
@@ -158,10 +161,12 @@ async def _reconciled(
     """Check once more for the directories on which the listing of a store and the log of the meta group disagree.
 
     The log was read later. Streams may have been created, deleted or scaled in between. Only with ``adds`` the log
-    has the configurations that new directories need.
+    has the configurations that new directories need. A stream that a client has deleted counts as gone, also if the
+    server has not applied that yet.
     """
     metas = [meta for node in nodes.values() if (meta := _meta(node)) is not None and meta.assignments is not None]
     assigned = max(metas, key=lambda each: each.index).assignments or () if metas else ()
+    known = {(each.account, each.stream) for each in assigned}
 
     async def reconciled(node: NodeFiles) -> NodeFiles:
         listed, files = node.stream_directories, file_systems[node.directory]
@@ -174,7 +179,9 @@ async def _reconciled(
         if not doubtful:
             return node
         await asyncio.sleep(_APPLIED_WITHIN)
+        unassigned = [key for key in doubtful if key not in known]
         try:
+            deleted = await files.settle(partial(_deleted, node, files, unassigned), deadline)
             kinds = await files.settle(
                 lambda: [files.kind(f"{listed.where}/{account}/streams/{stream}") for account, stream in doubtful],
                 deadline,
@@ -182,13 +189,29 @@ async def _reconciled(
         except (UnreachedError, TimeoutError):
             return node
         for key, kind in zip(doubtful, kinds, strict=True):
-            if kind is None and key[1]:
+            if (kind is None and key[1]) or key in deleted:
                 held.pop(key, None)
             elif key not in held and kind == "directory":
                 held[key] = StreamDirectory(*key, own[key].config, None)
         return replace(node, stream_directories=replace(listed, value=tuple(held[key] for key in sorted(held))))
 
     return dict(zip(nodes, await asyncio.gather(*map(reconciled, nodes.values())), strict=True))
+
+
+def _deleted(node: NodeFiles, files: FileSystem, streams: Sequence[tuple[str, str]]) -> set[tuple[str, str]]:
+    """Return the streams that the node's own log deletes. One that was created again afterwards is another stream."""
+    if not streams or _meta(node) is None:
+        return set()
+    store = node.store.get()
+    blocks = _blocks(f"{store.path}/{node.system_account}/_js_/_meta_/msgs", files)
+    times = raft_state.deletions(each.value for each in blocks if isinstance(each, Seen))
+    metas = {key: Path(store.path, key[0], "streams", key[1], "meta.inf") for key in streams if key in times}
+    return {
+        key
+        for key, path in metas.items()
+        if isinstance(files.read_file(path, META_LIMIT), Seen)
+        and (files.written_at(path) or inf) < times[key] + _APPLIED_WITHIN
+    }
 
 
 async def _settled(
@@ -393,16 +416,16 @@ def _read_assignments(read_config: ReadConfig | None, node: NodeFiles, files: Fi
     store, system = node.store.get(), node.system_account
     if system is None or isinstance(store.meta, Missing):
         return store
-    found = read_assignments(f"{store.path}/{system}/_js_/_meta_", files, read_config)
+    found = read_assignments(f"{store.path}/{system}/_js_/_meta_", files, read_config, store.meta.value.index)
     if isinstance(found, Missing):
         return store
     return replace(store, meta=Seen(replace(store.meta.value, assignments=found.value), store.meta.where))
 
 
 def read_assignments(
-    folder: str, files: FileSystem, read_config: ReadConfig | None = None
+    folder: str, files: FileSystem, read_config: ReadConfig | None = None, index: int = 0
 ) -> Evidence[tuple[Assignment, ...]]:
-    """Read the streams that the meta group in a folder knows."""
+    """Read the streams that the meta group in a folder knows. Its log was seen to have the entry ``index``."""
     _, name = _newest_snapshot(files.list_directory(f"{folder}/snapshots", MOST_ENTRIES))
     snapshot = files.read_file(f"{folder}/snapshots/{name}", _LARGEST_SNAPSHOT) if name else None
     if isinstance(snapshot, Missing):
@@ -413,9 +436,10 @@ def read_assignments(
         return lost
     contents = [each.value for each in blocks if isinstance(each, Seen)]
     try:
-        return Seen(raft_state.assignments(snapshot.value if snapshot else None, contents, read_config), folder)
+        found = raft_state.assignments(snapshot.value if snapshot else None, contents, read_config, reaches=index)
     except RaftStateError as error:
         return Missing.of(Reason.UNREADABLE, folder, str(error))
+    return Seen(found, folder)
 
 
 def _newest_snapshot(names: Evidence[tuple[str, ...]]) -> tuple[int, str]:

@@ -31,6 +31,18 @@ def test_a_log_that_begins_after_a_later_snapshot_is_refused() -> None:
         raft_state.assignments(None, (LOG,))
 
 
+def test_a_log_that_was_emptied_after_the_snapshot_was_read_is_refused() -> None:
+    last = raft_state.last_record(LOG)
+    assert last is not None
+    assert raft_state.assignments(SNAPSHOT, (LOG,), reaches=last.sequence)
+    with pytest.raises(raft_state.RaftStateError, match="the log ends with entry"):
+        raft_state.assignments(SNAPSHOT, (), reaches=last.sequence)
+
+
+def test_the_log_names_the_streams_that_it_deletes() -> None:
+    assert [stream for _, stream in raft_state.deletions((LOG,))] == ["ORDERS"]
+
+
 def test_peers() -> None:
     size, peers = raft_state.parse_peers(PEERS)
     assert (size, set(peers)) == (3, {peer_id(f"node{number}") for number in (1, 2, 3)})
