@@ -18,6 +18,7 @@ import nats.errors
 import pytest
 from nats.aio.client import Client
 
+from symphony_doctor.formats.nats import raft_state
 from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
@@ -43,10 +44,10 @@ MESSAGES = 80
 SAMPLES = ("--samples", "2", "--interval", "1s")
 
 
-async def fill(lab: Lab, stream: str) -> None:
+async def fill(lab: Lab, stream: str, **settings: object) -> None:
     """Create a stream with several message blocks: the server makes them small if max_bytes is."""
     async with lab.client("alice") as client:
-        await buckets.create_streams(client, [contents.configuration(stream, 3) | {"max_bytes": 120_000}])
+        await buckets.create_streams(client, [contents.configuration(stream, 3) | {"max_bytes": 120_000} | settings])
         for number in range(MESSAGES):
             await buckets.put(client, f"{stream}.{number}", os.urandom(1200))
 
@@ -111,6 +112,63 @@ def test_js016_fault_two_short_copies_and_one_of_them_leads(start: Callable[...,
         if is_whole(lab, "FILES"):
             break
     eventually(lambda: is_whole(lab, "FILES"), output, 30)
+
+
+def test_js016_fault_a_default_run_names_the_short_copy_of_a_busy_bucket(start: Callable[..., Lab]) -> None:
+    """No server is ever at rest, and every message replaces another one."""
+    lab = start()
+    asyncio.run(fill(lab, "KEYS", max_msgs_per_subject=1, deny_delete=True, discard="new"))
+    wait_healthy(lab)
+    asyncio.run(damage(lab, "node3", ["KEYS"]))
+
+    async def write(client: Client) -> None:
+        while True:
+            with contextlib.suppress(nats.errors.Error):
+                await client.request("KEYS.busy", b"x", timeout=1)
+            await asyncio.sleep(0.005)
+
+    async def scenario() -> list[dict[str, Any]]:
+        async with lab.client("alice") as client:
+            await buckets.put(client, "KEYS.busy", b"x")
+            writer = asyncio.create_task(write(client))
+            try:
+                return await asyncio.to_thread(eventually, lambda: with_code(diagnose(lab), "JS016"), "no finding")
+            finally:
+                writer.cancel()
+
+    assert [each["title"] for each in asyncio.run(scenario())] == ["Stream KEYS lacks messages on node3"]
+
+
+def test_dl001_near_miss_the_log_deletes_a_stream_whose_directory_is_still_there(
+    start: Callable[..., Lab], tmp_path: Path
+) -> None:
+    """A server writes its log first, and deletes the directory later. A newer directory is another stream."""
+    lab = start()
+
+    def directories() -> list[Path]:
+        return [path for node in lab.nodes for path in node.directory.glob("storage/jetstream/*/streams/GONE")]
+
+    async def delete() -> None:
+        async with lab.client("alice") as client:
+            await buckets.request(client, "STREAM.DELETE.GONE")
+
+    asyncio.run(fill(lab, "GONE"))
+    eventually(lambda: sum((each / "meta.inf").exists() for each in directories()) == len(NODES), "not created")
+    directory = directories()[0]
+    shutil.copytree(directory, tmp_path / "copy", ignore=shutil.ignore_patterns("msgs"))
+    asyncio.run(delete())
+    eventually(lambda: not directories(), "not deleted")
+    for name in NODES:
+        asyncio.run(lab.stop_node(name, kill=True))
+    shutil.copytree(tmp_path / "copy", directory)
+    # a server that has compacted its log has deleted the directory before
+    log = next(lab.nodes[0].directory.glob("storage/jetstream/*/_js_/_meta_/msgs"))
+    if any(stream == "GONE" for _, stream in raft_state.deletions(each.read_bytes() for each in log.glob("*.blk"))):
+        assert not with_code(Doctor(lab).run("files")[1], "DL001")
+
+    os.utime(directory / "meta.inf", (time.time() + 60,) * 2)
+    (found,) = with_code(Doctor(lab).run("files")[1], "DL001")
+    assert "GONE" in found["detail"]
 
 
 @pytest.mark.thorough
