@@ -24,13 +24,17 @@ _FAST: Final = 1
 class Answers:
     """Collects answers while servers are asked: call it with the server's id, the endpoint and the answer."""
 
-    __slots__ = ("_fingerprint", "_kept", "_left", "dropped")
+    __slots__ = ("_fingerprint", "_kept", "_left", "_most", "dropped")
 
     def __init__(self, fingerprint: Callable[[str], str], most: int = MOST) -> None:
         self._fingerprint = fingerprint
         self._kept: list[tuple[str, str, bytes]] = []
-        self._left = most
+        self._left = self._most = most
         self.dropped = 0
+
+    def clear(self) -> None:
+        """Discard all answers, before the servers are asked again."""
+        self._kept, self._left, self.dropped = [], self._most, 0
 
     def __call__(self, server_id: str, endpoint: str, answer: bytes) -> None:
         """Keep one answer."""

@@ -236,7 +236,7 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
         known = remember(Secrets(key))
         answers = Answers(known.fingerprint)
         register(request, known)
-        snapshot = await gather(_with(request, options, answers, logs), known, hosts)
+        snapshot = await gather(_with(request, options, answers, logs), known, hosts, before_retry=answers.clear)
     host = socket.gethostname()
     names: Pseudonyms | None = None
     if options.anonymize:

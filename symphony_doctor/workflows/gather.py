@@ -39,20 +39,24 @@ from symphony_doctor.sources.request import Request
 T = TypeVar("T")
 
 
-async def gather(request: Request, known: Secrets, hosts: NodeHosts | None = None) -> Snapshot:
+async def gather(
+    request: Request, known: Secrets, hosts: NodeHosts | None = None, *, before_retry: Callable[[], None] | None = None
+) -> Snapshot:
     """Return all that was seen and what was asked for, of bundles, of the cluster itself, or of both.
 
     What it waits for is shown on standard error, where somebody looks. ``hosts`` are where the
-    nodes' files are, where these were read before.
+    nodes' files are, where these were read before. ``before_retry`` is called if contradictory evidence is discarded.
     """
     if hosts is None:
         async with node_hosts(request.directories, request.environment) as own:
-            return await gather(request, known, own)
+            return await gather(request, known, own, before_retry=before_retry)
     async with with_progress_display(request, known.redact) as attended:
-        return await _gather(attended, known, hosts)
+        return await _gather(attended, known, hosts, before_retry)
 
 
-async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapshot:
+async def _gather(
+    request: Request, known: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
+) -> Snapshot:
     before = None
     if request.bundles:
         from symphony_doctor.sources.bundle import merged, read_bundle
@@ -63,7 +67,7 @@ async def _gather(request: Request, known: Secrets, hosts: NodeHosts) -> Snapsho
     earlier, observations = await _earlier(request, known, hosts)
     began = time.time()
     if observations is None:
-        observations = await _settled(replace(request, earlier=earlier or request.earlier), known, hosts)
+        observations = await _settled(replace(request, earlier=earlier or request.earlier), known, hosts, before_retry)
     _learn(known, observations)
     now = without_secrets(
         Snapshot(
@@ -102,17 +106,20 @@ def _learn(known: Secrets, observations: Iterable[Observation]) -> None:
     known.note_names(names_in(every))
 
 
-async def _settled(request: Request, known: Secrets, hosts: NodeHosts) -> list[Observation]:
+async def _settled(
+    request: Request, known: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
+) -> list[Observation]:
     """Look; where what was seen contradicts itself, look once more: see ``contradictions``."""
     seen = await collect(request, known.fingerprint, hosts, known.redact, partial(_learn, known))
     found = contradictions(seen)
-    # what is recorded for a bundle is what was seen, and of one look
-    if not found or not request.network or request.record is not None:
+    if not found or not request.network:
         return seen
     with request.control.telling("servers", "retrying because of contradictory responses", PAUSE):
         over = await request.control.pause(PAUSE)
     if over:
         return seen
+    if before_retry is not None:
+        before_retry()
     again = await collect(request, known.fingerprint, hosts, known.redact, partial(_learn, known))
     return seen if request.control.is_over else list(drop_contradictions(found, again))
 

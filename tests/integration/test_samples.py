@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -16,12 +18,14 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
-from symphony_doctor.sources.collect import server_address
+from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.sources.collect import collect, server_address
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.observation import Sample, ServerAnswers, Snapshot
+from symphony_doctor.sources.observation import Observation, Sample, ServerAnswers, Snapshot
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import installed_checks, judge
+from symphony_doctor.workflows.bundle import BundleOptions, make_bundle
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 from symphony_doctor.workflows.gather import cluster_of, gather
 
@@ -115,6 +119,28 @@ def test_samples_that_were_asked_for_have_the_same_names_and_need_no_third(lab: 
     earlier = cluster.earlier.get()
     assert [node.name for node in earlier.nodes] == [node.name for node in cluster.nodes]
     assert [each.name for each in earlier.accounts] == [each.name for each in cluster.accounts]
+
+
+def test_a_bundle_has_no_server_twice_that_restarted_while_it_was_collected(
+    lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first attempt also has the response of the server's former process."""
+    attempts = count()
+
+    async def with_restart(*arguments: Any) -> list[Observation]:
+        seen = await collect(*arguments)
+        answers = next(each for each in seen if isinstance(each, ServerAnswers))
+        former = Seen(replace(answers.server.get(), server_id="N" + "A" * 55), "VARZ")
+        return seen if next(attempts) else [*seen, ServerAnswers("", server=former)]
+
+    monkeypatch.setattr("symphony_doctor.workflows.gather.collect", with_restart)
+    request = Request(
+        servers=tuple(map(server_address, lab.urls())), credentials=creds_file(lab.system_credentials), seconds=60
+    )
+    written = asyncio.run(make_bundle(request, tmp_path / "bundle.tar.gz", BundleOptions(limit=50_000_000)))
+    assert written.manifest.nodes == ("node1", "node2", "node3")
+    assert sum("VARZ" in each.name for each in written.manifest.files) == len(lab.nodes)
+    assert not judge("RT004", cluster_of(read_bundle(written.path).snapshot)).findings
 
 
 def test_js012_fault_leaders_move(lab: Lab) -> None:
