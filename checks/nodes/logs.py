@@ -38,6 +38,7 @@ _QUORUM = (
     Because("RT004", Same.CLUSTER),
     Because("RT006", Same.CLUSTER),
     Because("RT003", Same.CLUSTER),
+    Because("RT011", Same.CLUSTER),
     Because("JS006", Same.CLUSTER),
     Because("SV003", Same.NODES, severity=Severity.ERROR),
     *LESS_REDUNDANT,
@@ -107,6 +108,7 @@ def log_quorum_wait(
         Because("AC001", Same.ACCOUNT),
         Because("AC003", Same.ACCOUNT),
         Because("AC002", Same.ACCOUNT),
+        Because("AC012", Same.ACCOUNT),
         Because("CF002", Same.CLUSTER),
         *DIVIDED,
         Because("AC001", Same.NODES),
@@ -262,6 +264,7 @@ def log_kv_create_failed(
         *LESS_REDUNDANT,
         Because("CF006", Same.CLUSTER),
         Because("RT002", Same.NODES),
+        Because("RT011", Same.NODES),
     ),
 )
 def log_route_errors(

@@ -56,12 +56,14 @@ _MOST_DIGITS = 20
         Because("CF002", Same.NODES),
         *STORE_OUTDATED,
         Because("RT006", Same.NODES),
+        Because("RT011", Same.NODES),
         Because("JS006", Same.CLUSTER),
         Because("JS004", Same.NODES),
         Because("AC001", Same.NODES),
         Because("AC003", Same.NODES),
         Because("AC008", Same.NODES),
         Because("AC009", Same.CLUSTER),
+        Because("AC012", Same.CLUSTER),
         Because("AC005", Same.NODES),
         Because("SV006", Same.NODES, kind="node"),
         *SLOW_SERVER,
@@ -312,7 +314,13 @@ def _ahead(seconds: float, other: str) -> str:
     return f"{_since(size) if size >= _HOUR else f'{size:.1f} s'} {'ahead of' if seconds > 0 else 'behind'} {other}"
 
 
-@check("SV005", name="slow-consumers", severity=Severity.WARNING, needs=(Kind.SERVER,), explained_by=SLOW_SERVER)
+@check(
+    "SV005",
+    name="slow-consumers",
+    severity=Severity.WARNING,
+    needs=(Kind.SERVER,),
+    explained_by=(*SLOW_SERVER, Because("RT012", Same.NODES)),
+)
 def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[Finding | Gap]:
     """A server disconnects clients or routes that read too slowly.
 
