@@ -34,6 +34,8 @@ nav:
       - Options and exit status: options.md
       - Input files and their limits: input.md
       - Troubleshooting: troubleshooting.md
+      - Verify stored messages: verify.md
+      - Problems without a known cause: complaints.md
       - Inventory: inventory.md
       - Nodes on other hosts: ssh.md
       - Nodes in Docker and Kubernetes: containers.md
@@ -61,5 +63,6 @@ nav:
       - Repairs: development/healing.md
       - Untidy data: development/untidy-data.md
       - Fuzzing: development/fuzzing.md
+      - Damaged blocks: development/damage.md
       - Mutation: development/mutation.md
       - Licences: development/licences.md
