@@ -12,8 +12,12 @@ YOUNG = 5.0
 EXPIRED = Because("ID006", Same.ACCOUNT, severity=Severity.ERROR)
 """An account whose JWT has expired: its streams cannot be changed, and a server that starts does not load them."""
 
+DELETED = Because("AC012", Same.ACCOUNT)
+"""An account that some nodes have deleted: they have stopped its streams."""
+
 STORED = (
     EXPIRED,
+    DELETED,
     Because("CF004", Same.NODES),
     Because("AC010", Same.NODES),
     Because("AC001", Same.NODES | Same.ACCOUNT),

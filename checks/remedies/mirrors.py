@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-from symphony_doctor.api import Cluster, Nats, Remedy, Risk, Stream
+from math import inf
 
-from ..common.retention import NANOSECONDS, limit, setting
+from msgspec.structs import replace
+from symphony_doctor.api import Cluster, Nats, Remedy, Risk, Stream, StreamConfig
+
+from ..common.retention import NANOSECONDS, limit
 from ..common.wording import account_words
 from .commands import nats
 from .recreating import recreate_mirror
 from .scaling import edit_stream, is_plain_bucket
+
+_LARGEST = 64 * 2**20
+"""Bytes: no server accepts a higher max_payload."""
 
 _ONLY_NEW_VERSIONS = ("--metadata", "_nats.req.level=0")
 """The server sets this key itself. Versions of `nats kv edit` that would drop the mirror do not know the option."""
@@ -39,19 +44,31 @@ def purge_removed(cluster: Cluster, mirror: Stream, origin: Stream, first_sequen
 
 def expire_alike(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
     """Give the mirror of a bucket the TTL of that bucket."""
-    config, age = mirror.config, int(limit(origin.config, "max_age"))
-    ttl = f"{age // NANOSECONDS}s" if age % NANOSECONDS == 0 else f"{age / NANOSECONDS:f}s"
-    if is_plain_bucket(config) and not any(path.startswith("metadata.") for path, _ in config.settings):
-        command = Nats(("kv", "edit"), mirror.name[3:], ("--ttl", ttl, *_ONLY_NEW_VERSIONS), version="0.3.2")
-    else:
-        command = edit_stream(mirror.name, config, "--max-age", ttl)
-        if setting(config, "duplicate_window") and limit(config, "duplicate_window") > age:
-            command = replace(command, options=(*command.options, "--dupe-window", ttl))
     return Remedy(
         f"Give the mirror the TTL (max_age) of {origin.name}. It then removes the expired keys, of which it has the "
         f"only copy. {_login(cluster, mirror)}",
-        (command,),
+        (set_ttl(mirror.config, int(limit(origin.config, "max_age"))),),
         Risk.DESTRUCTIVE,
+    )
+
+
+def set_ttl(mirror: StreamConfig, nanoseconds: int) -> Nats:
+    """Return the command that sets max_age of a mirror. For a bucket, `nats stream edit` asks a question."""
+    ttl = f"{nanoseconds / NANOSECONDS:f}".rstrip("0").rstrip(".") + "s"
+    if is_plain_bucket(mirror) and not any(path.startswith("metadata.") for path, _ in mirror.settings):
+        return Nats(("kv", "edit"), mirror.name[3:], ("--ttl", ttl, *_ONLY_NEW_VERSIONS), version="0.3.2")
+    command = edit_stream(mirror.name, mirror, "--max-age", ttl)
+    # the server refuses a longer window
+    window = ("--dupe-window", ttl) if nanoseconds < limit(mirror, "duplicate_window") < inf else ()
+    return replace(command, options=(*command.options, *window))
+
+
+def accept_alike(cluster: Cluster, stream: Stream, origin: Stream) -> Remedy:
+    """Let a stream accept messages as large as those of its origin."""
+    size = int(min(_LARGEST, limit(origin.config, "max_msg_size")))
+    return Remedy(
+        f"Raise max_msg_size, so that each message of {origin.name} fits. {_login(cluster, stream)}",
+        (edit_stream(stream.name, stream.config, "--max-msg-size", size),),
     )
 
 

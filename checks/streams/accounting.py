@@ -33,6 +33,7 @@ from ..common.consumers import (
     consumer_subject,
     deliveries,
     delivery_gaps,
+    reported_consumers,
 )
 from ..common.ongoing_complaints import duration
 from ..common.origins import Links
@@ -101,17 +102,29 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
             yield _unselected(cluster, stream, state, own, stuck)
         elif stuck:
             yield _passed(cluster, own, stuck)
-    for stream in cluster.streams if not gaps else ():
-        idle = led_state(stream)
-        if (
-            idle is None
-            or idle.consumers
-            or not idle.messages
-            or not 0 < idle.first_at < cluster.observed_at - unread_seconds
-        ):
-            continue
-        if setting(stream.config, "retention") == "workqueue" and (stream.account, stream.name) not in readers:
-            yield _unselected(cluster, stream, idle, (), idle.messages)
+    for stream, state in _unread(cluster, "workqueue") if not gaps else ():
+        if state.messages and 0 < state.first_at < cluster.observed_at - unread_seconds:
+            yield _unselected(cluster, stream, state, (), state.messages)
+
+
+def _unread(cluster: Cluster, retention: str) -> Iterator[tuple[Stream, StreamState]]:
+    """Yield the streams with a retention policy that neither a consumer nor another stream reads."""
+    found = [
+        (each, state)
+        for each in cluster.streams
+        # buckets, and the server's own streams for MQTT
+        if not each.name.startswith(("KV_", "OBJ_", "$"))
+        and (state := led_state(each)) is not None
+        and not state.consumers
+        and setting(each.config, "retention") == retention
+    ]
+    if found:
+        # a replica counts only its own consumers, and not those of mirrors
+        read = {(each.account, each.stream) for _, each in reported_consumers(cluster)}
+        copied = {name for each in cluster.streams for name in (each.config.mirror, *each.config.sources)}
+        yield from (
+            each for each in found if (each[0].account, each[0].name) not in read and each[0].name not in copied
+        )
 
 
 def _by_stream(cluster: Cluster) -> dict[tuple[str, str], list[Reader]]:
@@ -166,7 +179,7 @@ def _selects_part(readers: Sequence[Reader]) -> bool:
 
 
 def _finding(cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[Reader], words: str) -> Finding:
-    """Return the parts that all findings of CO005 share. ``words`` is the cause, as a sentence."""
+    """Return the parts that findings on a whole stream share. ``words`` is the cause, as a sentence."""
     leader = by_server_name(cluster).get(state.leader)
     nodes = tuple(sorted({each.node for each in readers})) or ((leader.name,) if leader else ())
     is_blocked = refuses_when_full(stream.config) and reached_limit(state) is not None
@@ -290,16 +303,16 @@ def consumer_ahead(cluster: Cluster) -> Iterator[Finding | Gap]:
     explained_by=_CAUSES,
     must_last=True,
 )
-def messages_removed_unread(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """A limit of a stream removed messages before a durable consumer delivered them.
+def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -> Iterator[Finding | Gap]:
+    """A stream removed messages before a consumer delivered them.
 
     What it means: the client never gets these messages, and gets no error. It is stopped or too slow for the stream's
-    max_msgs, max_bytes or max_age.
+    max_msgs, max_bytes or max_age. Or a stream with interest retention has no consumer, and keeps nothing.
 
-    How it is seen: the stream's first sequence is beyond the next one of the consumer, and the stream has max_age or
-    is full (JSZ). A consumer with a filter is reported if its share of the remaining messages suggests a loss. Streams
-    that replace older values of a subject, such as buckets, are not reported. The evidence is gone when the consumer
-    delivers its next message.
+    How it is seen: the stream's first sequence is beyond the next one of a durable consumer, and the stream has
+    max_age or is full (JSZ). A consumer with a filter is reported if its share of the remaining messages suggests a
+    loss. Streams that replace older values of a subject, such as buckets, are not reported. The evidence is gone when
+    the consumer delivers its next message. An interest stream is reported if it got a message within recent_seconds.
 
     What else it could be: a client that needs only recent messages, or a consumer that is no longer used.
 
@@ -307,7 +320,12 @@ def messages_removed_unread(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats consumer info STREAM CONSUMER` shows a last delivered stream sequence that the stream has.
     """
-    yield from delivery_gaps(cluster)
+    gaps = tuple(delivery_gaps(cluster))
+    yield from gaps
+    for stream, state in _unread(cluster, "interest") if not gaps else ():
+        is_written = state.last_sequence > 0 and cluster.observed_at - state.last_at < recent_seconds
+        if is_written and not state.messages and not setting(stream.config, "republish.dest"):
+            yield _discarding(cluster, stream, state)
     links = Links(cluster)
     mirrors: dict[tuple[str, str], list[Stream]] | None = None
     for each in deliveries(cluster):
@@ -324,12 +342,29 @@ def messages_removed_unread(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield _removed(cluster, each, key, copies, is_exact=is_exact)
 
 
+def _discarding(cluster: Cluster, stream: Stream, state: StreamState) -> Finding:
+    words = (
+        "It has interest retention, so it acknowledges each message and removes it at once. Up to "
+        f"{plural(state.last_sequence, 'message')} {verb(state.last_sequence, 'is', 'are')} lost."
+    )
+    return replace(
+        _finding(cluster, stream, state, (), words),
+        title=f"Stream {stream.name} discards all new messages, because it has no consumer",
+        remedies=(
+            Remedy(
+                "Start the client that reads the stream. Give it a durable consumer without inactive_threshold, which "
+                "keeps messages while it is stopped. Use credentials of account "
+                f"{account_words(cluster, stream.account)}",
+                (show("stream", "info", name=stream.name),),
+            ),
+        ),
+    )
+
+
 def _removing_limit(state: StreamState) -> str | None:
     """Return the limit that removes the first messages of a stream; ``None`` if newer messages replace them."""
     config = state.config
-    if setting(config, "allow_rollup_hdrs") and config.name.startswith(("KV_", "OBJ_")):
-        return None
-    if setting(config, "max_msgs_per_subject").isdecimal():
+    if config.name.startswith(("KV_", "OBJ_")) or setting(config, "max_msgs_per_subject").isdecimal():
         return None
     reached = None if refuses_when_full(config) else reached_limit(state)
     return reached or ("max_age" if setting(config, "max_age") else None)

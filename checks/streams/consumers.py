@@ -52,6 +52,7 @@ _MOST_NAMED = 20
 @check(
     "CO001",
     name="consumer-stalled",
+    symptom="consumers deliver nothing",
     severity=Severity.WARNING,
     transient=True,
     needs=(Kind.JETSTREAM,),
@@ -115,6 +116,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
 @check(
     "CO002",
     name="consumer-unhealthy",
+    symptom="consumers are not healthy",
     severity=Severity.ERROR,
     transient=True,
     needs=(Kind.JETSTREAM,),
@@ -127,7 +129,8 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
         *DOWN,
         *ISOLATED,
         *STORE_OUTDATED,
-        *(Because(code, Same.NODES) for code in ("JS003", "JS007", "JS016", "JS018", "RT006")),
+        *(Because(code, Same.NODES) for code in ("JS003", "JS007", "JS016", "JS018", "RT006", "RT011")),
+        Because("AC012", Same.ACCOUNT),
     ),
 )
 def consumer_unhealthy(

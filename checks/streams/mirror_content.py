@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     check,
     known,
     plural,
+    size_words,
 )
 
 from ..common.clocks import is_young
@@ -41,7 +42,7 @@ from ..common.streams import subject_of
 from ..common.subjects import selects_all
 from ..common.wording import AT_RISK, account_words, by_server_name
 from ..remedies.commands import show
-from ..remedies.mirrors import copy_again, expire_alike, purge_removed, reconnect
+from ..remedies.mirrors import accept_alike, copy_again, expire_alike, purge_removed, reconnect
 
 _EXPIRY = 5.0
 """Seconds by which two streams with the same max_age can remove a message apart."""
@@ -115,13 +116,13 @@ class _Comparison:
             return self._ahead(link, own, origin)
         is_whole = not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
         if is_whole and self._is_stalled(link, own, origin):
-            return self._stalled(link, own, origin)
+            return self._with_sizes(link, self._stalled(link, own, origin))
         if not link.is_mirror or removes_acknowledged(own.config):
             return None
         if (count := self._surplus(own, origin)) > 0 and not _is_archive(own, origin):
             return self._keeps(link, own, origin, count)
         if is_whole and (count := self._surplus(origin, own)) > 0 and not _is_cache(own.config, origin.config):
-            return self._lacks(link, own, origin, count)
+            return self._with_sizes(link, self._lacks(link, own, origin, count))
         return None
 
     def _is_ahead(self, link: Link, own: StreamState, origin: StreamState) -> bool:
@@ -185,6 +186,18 @@ class _Comparison:
             remedies=(copy_again(self._cluster, link.stream, link.origin),) if link.is_mirror else (),
         )
 
+    def _with_sizes(self, link: Link, found: Finding) -> Finding:
+        """Add a limit that can be the cause of missing messages: no other remedy helps while it stays."""
+        size = limit(link.stream.config, "max_msg_size")
+        if size >= limit(link.origin.config, "max_msg_size"):
+            return found
+        return replace(
+            found,
+            detail=f"{found.detail} It refuses messages above {size_words(int(size))} (max_msg_size), "
+            "and its origin does not.",
+            remedies=(accept_alike(self._cluster, link.stream, link.origin),),
+        )
+
     def _ahead(self, link: Link, own: StreamState, origin: StreamState) -> Finding:
         count = plural(own.last_sequence - origin.last_sequence, "message")
         detail = (
@@ -226,7 +239,11 @@ class _Comparison:
         if not link.is_mirror and 0 < own.last_at < origin.created_at - CLOCKS < origin.first_at:
             detail = "The source waits for the sequence after the last one of the former stream."
             what = f"lacks {plural(origin.messages, 'message')} of its source {name}, which was created again"
-            title = f"Copy the messages of {name} by hand, or create {link.stream.name} again"
+            title = (
+                f"Give source {name} a new filter_subject that names all its subjects. The server then "
+                "copies it from its first message. Use credentials of account "
+                f"{account_words(self._cluster, own.account)}"
+            )
             remedy = Remedy(title, (show("stream", "info", name=link.stream.name),))
             return replace(self._finding(link, own, origin, what, detail), remedies=(remedy,))
         lag = max(each.lag for each in own.upstreams if each.name == name)

@@ -27,7 +27,7 @@ from symphony_doctor.api import (
     plural,
 )
 
-from ..common.origins import DISCONNECTED, Links, is_replaced
+from ..common.origins import DISCONNECTED, Link, Links, is_replaced
 from ..common.retention import led_state
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
 from ..common.wording import account_words, by_server_name
@@ -47,6 +47,7 @@ class _Fault(Struct, frozen=True):
 @check(
     "JS008",
     name="mirror-unhealthy",
+    symptom="streams do not follow their origin",
     severity=Severity.WARNING,
     transient=True,
     needs=(Kind.JETSTREAM, Kind.SERVER),
@@ -68,7 +69,8 @@ def mirror_unhealthy(
     reconnect. With --samples 2, a mirror that is catching up is info.
 
     By hand: check that the origin exists and has a leader, and that the account still imports it. The mirror then
-    recovers automatically. You can delete a mirror in memory; Symphony creates it again.
+    recovers automatically. If it does not, as after it got more replicas, let it elect a new leader. You
+    can delete a mirror in memory; Symphony creates it again.
 
     Verify: `nats stream info STREAM` as that user shows the mirror's lag and its last contact.
     """
@@ -99,7 +101,8 @@ def mirror_unhealthy(
             yield _outlived(cluster, stream, node, origin)
         elif faults:
             is_gone = not any(fault.is_lag for fault in faults.values()) and _is_gone(stream, faults, existing)
-            yield _finding(cluster, stream, node, faults, is_gone=is_gone)
+            link = next((each for each in links.of(stream) if each.origin.name == next(iter(faults))), None)
+            yield _finding(cluster, stream, node, faults, link, is_gone=is_gone)
 
 
 def _replaced_origin(links: Links, stream: Stream, mirror: StreamState) -> Stream | None:
@@ -209,16 +212,28 @@ def _is_gone(stream: Stream, names: Iterable[str], existing: Mapping[str, frozen
     )
 
 
-def _finding(cluster: Cluster, stream: Stream, node: str, faults: dict[str, _Fault], *, is_gone: bool) -> Finding:
+def _missing(link: Link | None) -> str:
+    """Return a sentence on how far a mirror is behind: one without contact reports no lag."""
+    own, origin = (led_state(link.stream), led_state(link.origin)) if link and link.is_mirror else (None, None)
+    behind = origin.last_sequence - own.last_sequence if own and origin else 0
+    most = "up to " if link is not None and link.filters else ""
+    return f" It is behind by {most}{plural(behind, 'message')}." if behind > 0 else ""
+
+
+def _finding(
+    cluster: Cluster, stream: Stream, node: str, faults: dict[str, _Fault], link: Link | None, *, is_gone: bool
+) -> Finding:
     kind = "mirror" if stream.config.mirror is not None else "source"
     first = next(iter(faults))
     if is_gone and stream.config.mirror is not None:
         return _without_origin(cluster, stream, node, first)
-    is_stalled = not is_gone and stream.config.num_replicas > 1 and not faults[first].catching_up
+    is_stalled = (
+        link is not None and link.origin.by_leader and stream.config.num_replicas > 1 and not faults[first].is_lag
+    )
     return Finding(
         title=f"Stream {stream.name} of {account_words(cluster, stream.account)} is out of sync with {first}: "
         f"{faults[first].text}",
-        detail="Clients read outdated data from it, or none.",
+        detail=f"Clients read outdated data from it, or none.{'' if faults[first].is_lag else _missing(link)}",
         subject=Subject("stream", stream.name, stream.account),
         nodes=(node,),
         evidence=tuple(
@@ -226,12 +241,12 @@ def _finding(cluster: Cluster, stream: Stream, node: str, faults: dict[str, _Fau
             for name, fault in sorted(faults.items())
         ),
         remedies=(
+            *((reconnect(cluster, stream),) if is_stalled else ()),
             Remedy(
                 f"Check the stream and its origin, with credentials of account "
                 f"{account_words(cluster, stream.account)} and of the origin's account",
                 (show("stream", "info", name=stream.name), show("stream", "info", name=first)),
             ),
-            *((reconnect(cluster, stream),) if is_stalled else ()),
         ),
         severity=Severity.INFO if all(fault.catching_up for fault in faults.values()) else None,
         is_independent=is_gone,

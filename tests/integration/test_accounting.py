@@ -48,9 +48,21 @@ class Tenant:
     def __init__(self, lab: Lab, client: Client, directory: Path) -> None:
         self.lab, self.client, self.directory = lab, client, directory
         self.streams: list[str] = []
+        self.inventory = directory / "inventory.toml"
+        self.inventory.write_text("")
+
+    def shorten_waits(self) -> None:
+        """Let the doctor judge streams that are only seconds old."""
+        self.inventory.write_text(
+            "[thresholds.JS029]\nyoung_seconds = 0\nbehind_seconds = 1\n[thresholds.JS008]\nmost_silent_seconds = 12\n"
+        )
 
     async def api(self, subject: str, body: Json | None = None) -> Json:
         return await buckets.request(self.client, subject, body, within=WITHIN, attempt=10)
+
+    async def level(self) -> int:
+        """Return the API level of the server: 0 in 2.10, 3 in 2.12, 5 in 2.15."""
+        return int((await self.api("INFO"))["api"].get("level", 0))
 
     async def stream(self, name: str, **config: object) -> None:
         subjects = {} if {"mirror", "sources"} & config.keys() else {"subjects": [f"{name}.>"]}
@@ -95,7 +107,8 @@ class Tenant:
         await self.work(stream, name, deliveries, b"-NAK")
 
         async def in_flight() -> str | None:
-            await self.client.request(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{name}", b'{"no_wait": true}', WITHIN)
+            subject = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{name}"
+            await self.client.request(subject, b'{"batch": 1, "expires": 100000000}', WITHIN)
             info = await self.api(f"CONSUMER.INFO.{stream}.{name}")
             return str(info) if info["num_ack_pending"] else None
 
@@ -112,7 +125,9 @@ class Tenant:
         """Return the findings on this test's streams, once they are the expected ones: ``CODE SUBJECT``."""
         deadline = time.monotonic() + WITHIN
         while True:
-            _, report = await asyncio.to_thread(Doctor(self.lab).run, "nats", "--select", CODES)
+            _, report = await asyncio.to_thread(
+                Doctor(self.lab).run, "nats", "--select", CODES, "--inventory", str(self.inventory)
+            )
             own = {
                 f"{each['code']} {each['subject']['name']}": each
                 for each in report["findings"]
@@ -173,6 +188,23 @@ def on_cluster(test: Callable[[Tenant], Any]) -> Callable[[Lab, Path], None]:
     return run
 
 
+@asynccontextmanager
+async def writing(tenant: Tenant, subject: str) -> AsyncIterator[None]:
+    """Publish all the time."""
+
+    async def write() -> None:
+        while True:
+            await tenant.publish(subject, 1)
+            await asyncio.sleep(0.02)
+
+    task = asyncio.create_task(write())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
 def offers(finding: Json, title: str) -> bool:
     return any(title in each["title"] for each in finding["remedies"])
 
@@ -226,6 +258,8 @@ async def test_co005_fault_jobs_that_no_consumer_selects(alice: Tenant) -> None:
 
 @on_cluster
 async def test_co006_fault_a_client_resumes_on_a_stream_that_was_created_again(alice: Tenant) -> None:
+    if not await alice.level():
+        pytest.skip("this server moves a start sequence back to the end of the stream")
     await alice.stream("ORDERS")
     await alice.publish("ORDERS", 3)
     await alice.consumer("ORDERS", "resumed", deliver_policy="by_start_sequence", opt_start_seq=51)
@@ -234,6 +268,23 @@ async def test_co006_fault_a_client_resumes_on_a_stream_that_was_created_again(a
     assert finding["title"] == "Consumer resumed is ahead of stream ORDERS by 47 messages"
     await alice.paste(finding, "second consumer")
     assert len(await alice.work("ORDERS", "resumed-again", 3)) == 3
+
+
+@on_cluster
+async def test_co006_fault_a_position_beyond_the_end(alice: Tenant) -> None:
+    """Servers up to 2.12 keep such a position if a stream loses its files. Newer ones can be reset to one."""
+    if await alice.level() < 4:
+        pytest.skip("this server cannot reset a consumer")
+    ways = {"one": "Reset consumer", "other": "Delete consumer"}
+    await alice.stream("TAIL")
+    await alice.publish("TAIL", 3)
+    for name in ways:
+        await alice.consumer("TAIL", name)
+        await alice.api(f"CONSUMER.RESET.TAIL.{name}", {"seq": 21})
+    found = await alice.findings(*(f"CO006 TAIL > {name}" for name in ways))
+    for (name, way), finding in zip(ways.items(), found, strict=True):
+        await alice.paste(finding, way)
+        assert await alice.work("TAIL", name, 3) == ["TAIL.0", "TAIL.1", "TAIL.2"]
 
 
 @on_cluster
@@ -247,7 +298,9 @@ async def test_co007_fault_limits_overtake_a_consumer(alice: Tenant) -> None:
     await alice.api("STREAM.PURGE.PURGED")
     await alice.until_holds("SHORT", 0)
     await alice.consumer("RING", "late")
-    ring, short = await alice.findings("CO007 RING > slow", "CO007 SHORT > slow")
+    await alice.stream("UNREAD", retention="interest")
+    async with writing(alice, "UNREAD"):
+        ring, short, _ = await alice.findings("CO007 RING > slow", "CO007 SHORT > slow", "CO007 UNREAD")
     assert ring["title"] == "Stream RING removed 7 messages before consumer slow delivered them"
     assert short["title"] == "Stream SHORT removed 12 messages before consumer slow delivered them"
     for name, finding in (("RING", ring), ("SHORT", short)):
@@ -369,3 +422,71 @@ async def test_js029_fault_a_mirror_is_ahead_of_an_origin_that_was_created_again
     for name, finding in (("FEED_empty", empty), ("FEED_full", full)):
         await alice.paste(finding, "create it again")
         await alice.until_holds(name, 3)
+
+
+@on_cluster
+async def test_js029_fault_a_mirror_stops_at_a_message_that_is_too_large(alice: Tenant) -> None:
+    if not await alice.level():
+        pytest.skip("this server skips the message")
+    alice.shorten_waits()
+    await alice.stream("FILES")
+    await alice.stream("FILES_copy", mirror={"name": "FILES"}, max_msg_size=200, num_replicas=1)
+    await alice.publish("FILES", 2)
+    await alice.until_holds("FILES_copy", 2)
+    await alice.client.request("FILES.large", bytes(500), timeout=WITHIN)
+    (finding,) = await alice.findings("JS029 FILES_copy")
+    assert finding["title"].endswith("does not follow FILES: behind by 1 message")
+    await alice.paste(finding, "Raise max_msg_size")
+    await alice.publish("FILES", 1)
+    await alice.until_holds("FILES_copy", 4)
+
+
+@pytest.mark.thorough
+@on_cluster
+async def test_js008_fault_mirrors_stop_when_they_get_replicas_under_load(alice: Tenant) -> None:
+    """It is a race in the server, which most mirrors lose."""
+    alice.shorten_waits()
+    names = [f"LIVE_{number}" for number in range(4)]
+    await alice.stream("LIVE")
+    await alice.publish("LIVE", 1)
+    for name in names:
+        await alice.stream(name, mirror={"name": "LIVE"}, num_replicas=1)
+        await alice.until_holds(name, 1)
+    await asyncio.sleep(3)  # a mirror postpones a second connection within 2 s, and then wins the race
+    async with writing(alice, "LIVE"):
+        for name in names:
+            config = (await alice.api(f"STREAM.INFO.{name}"))["config"]
+            await alice.api(f"STREAM.UPDATE.{name}", config | {"num_replicas": 3})
+        await asyncio.sleep(15)  # a mirror that works has reconnected after 10 s
+        infos = {name: await alice.api(f"STREAM.INFO.{name}") for name in names}
+        stalled = [name for name, info in infos.items() if info["mirror"]["active"] > 12 * SECOND]
+        if not stalled:
+            pytest.skip("no mirror lost the race")
+        for finding in await alice.findings(*(f"JS008 {name}" for name in stalled)):
+            assert "It is behind by" in finding["detail"]
+            await alice.paste(finding, "elect a new leader")
+    await alice.findings()
+    for name in names:
+        await alice.until_holds(name, (await alice.api("STREAM.INFO.LIVE"))["state"]["messages"])
+
+
+@pytest.mark.thorough
+@on_cluster
+async def test_js029_fault_the_origin_of_a_source_was_created_again(alice: Tenant) -> None:
+    if await alice.level() > 4:
+        pytest.skip("this server notices the new origin itself")
+    alice.shorten_waits()
+    await alice.stream("SHOP")
+    await alice.stream("ALL", sources=[{"name": "SHOP"}])
+    await alice.publish("SHOP", 9)
+    await alice.until_holds("ALL", 9)
+    await asyncio.sleep(1.1)  # the clocks of two servers may differ by as much
+    await alice.api("STREAM.DELETE.SHOP")
+    alice.streams.remove("SHOP")
+    await alice.stream("SHOP")
+    await alice.publish("SHOP", 3)
+    (finding,) = await alice.findings("JS029 ALL")
+    assert finding["title"].endswith("lacks 3 messages of its source SHOP, which was created again")
+    config = (await alice.api("STREAM.INFO.ALL"))["config"]
+    await alice.api("STREAM.UPDATE.ALL", config | {"sources": [{"name": "SHOP", "filter_subject": "SHOP.>"}]})
+    await alice.until_holds("ALL", 12)

@@ -21,6 +21,8 @@ PROOFS: Mapping[str, str] = {
     "AC008 _not_loaded": "account-restored",
     "AC008 _renewal": "account-removed",
     "AC009 signing_key_retired": "signing-key-retired",
+    "AC012 _delete": "deletion-missed",
+    "AC012 _keep": "deletion-undone",
     "CF001 _copy": "one-machine-emptied",
     "CF001 edit": "jwt-cut-short",
     "CF002 edit": "jetstream-disabled",
@@ -127,6 +129,7 @@ SAME: Mapping[str, str] = {
     "JS006 rescue": "QU001 rescue",
     "RT003 start": "QU002 start",
     "RT007 renew": "SV003 renew",
+    "RT011 restart": "RT006 restart",
     "UI001 start": "QU002 start",
     "UI002 edit": "CF010 edit",
 }
@@ -143,7 +146,13 @@ ELSEWHERE: Mapping[str, str] = {
         (
             *(f"{code} deliver_again#{number}" for code in ("CO005", "CO006") for number in (1, 2, 3)),
             *(f"{code} {name}" for code in ("JS008", "JS029") for name in ("copy_again", "reconnect")),
-            *("CO007 _removed", "JS027 _takes_requests", "JS029 purge_removed"),
+            *(
+                "CO007 _removed",
+                "JS027 _takes_requests",
+                "JS029 purge_removed",
+                "JS029 accept_alike",
+                "JS029 expire_alike",
+            ),
         ),
         "tests/integration/test_accounting.py",
     ),

@@ -168,3 +168,15 @@ def test_co007_fault_a_mirror_still_has_them() -> None:
 def test_co007_near_miss(config: dict[str, Any], state: dict[str, Any]) -> None:
     worker = consumer("LOG", **{"delivery": Delivery(20), "waiting": 100} | state)
     assert silent("CO007", having(stream("LOG", 401, 500, config), worker))
+
+
+def test_co007_fault_an_interest_stream_without_a_consumer() -> None:
+    finding = only("CO007", having(stream("EVENTS", 41, 40, INTEREST, last_at=NOW - 1)))
+    assert finding.title == "Stream EVENTS discards all new messages, because it has no consumer"
+
+
+def test_co007_near_miss_an_interest_stream_that_is_read_or_idle() -> None:
+    written = stream("EVENTS", 41, 40, INTEREST, last_at=NOW - 1)
+    assert silent("CO007", having(stream("EVENTS", 41, 40, INTEREST)))
+    assert silent("CO007", having(written, consumer("EVENTS", Delivery(40))))
+    assert silent("CO007", having(written, stream("ALL", 1, 40, {"sources": [{"name": "EVENTS"}]})))

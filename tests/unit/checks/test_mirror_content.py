@@ -84,6 +84,18 @@ def test_js029_fault_it_has_not_all_messages(cluster: Cluster, words: str) -> No
     assert only("JS029", sampled(cluster, cluster)).title.endswith(words)
 
 
+def test_js029_fault_a_message_is_too_large_for_the_mirror() -> None:
+    """A new leader or a new mirror would stop at the same message."""
+    (remedy,) = only("JS029", pair((1, 9), (1, 5), MIRROR | {"max_msg_size": 200})).remedies
+    assert remedy.lines == (f"nats stream edit COPY --max-msg-size {2**26} -f",)
+
+
+def test_js008_fault_a_mirror_without_contact_reports_no_lag() -> None:
+    finding = only("JS008", pair((1, 900), (1, 5), upstreams=(UpstreamState("LOG", 0, 70.0, None),)))
+    assert finding.detail.endswith("It is behind by 895 messages.")
+    assert finding.remedies[0].lines == ("nats stream cluster step-down COPY -f",)
+
+
 NEAR_MISSES = {
     "in transit": having(stream("LOG", 1, 9, last_at=NOW), stream("COPY", 1, 5, MIRROR, last_at=NOW - 1)),
     "read after its origin": pair((1, 9), (1, 12), last_at=NOW),
