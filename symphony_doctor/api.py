@@ -95,7 +95,7 @@ from symphony_doctor.model.load_balancer import (
     Service,
     Wrapper,
 )
-from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind
+from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind, RepeatedLine
 from symphony_doctor.model.names import is_account_key, is_address
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
 from symphony_doctor.model.quorum import Quorum, has_gateways, quorum_of
@@ -369,6 +369,7 @@ __all__ = [
     "RepairFailed",
     "RepairRefused",
     "RepairUncertain",
+    "RepeatedLine",
     "Replica",
     "Responder",
     "Restart",
