@@ -48,6 +48,8 @@ from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM
         *DIVIDED,
         *ISOLATED,
         Because("RT006", Same.NODES),
+        Because("RT011", Same.NODES),
+        Because("AC012", Same.ACCOUNT),
         *STORE_OUTDATED,
         *LESS_REDUNDANT,
         Because("JS006", Same.CLUSTER),
