@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    Because,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -11,9 +12,12 @@ from symphony_doctor.api import (
     Kind,
     LogEvent,
     LogKind,
+    Missing,
     NodePath,
+    Reason,
     Remedy,
     Run,
+    Same,
     Seen,
     Severity,
     Subject,
@@ -22,18 +26,25 @@ from symphony_doctor.api import (
     plural,
 )
 
-from ..remedies.commands import edit
+from ..remedies.commands import edit, read_log
 
 
-@check("AC010", name="resolver-directory", severity=Severity.ERROR, needs=(Kind.LOG, Kind.ACCOUNTS))
+@check(
+    "AC010",
+    name="resolver-directory",
+    severity=Severity.ERROR,
+    needs=(Kind.LOG, Kind.ACCOUNTS),
+    explained_by=(Because("SV006", Same.NODES, kind="node"),),
+)
 def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """A server cannot store account JWTs in its resolver directory.
+    """A server cannot store or read account JWTs in its resolver directory.
 
     What it means: the server keeps its present accounts but does not store new ones. Users of a new account cannot log
     in through this node. `nsc push` reports the error for this server alone.
 
     How it is seen: the log names the file and the reason, such as 'permission denied', and the server still lacks that
-    account.
+    account. Without the files of the node, the resolver lists no account at all (CLAIMS.LIST). It does that if it
+    cannot open the directory, for example without a free file descriptor.
 
     What else it could be: the directory was restored or edited as root, its file system is read-only, or the resolver
     has as many accounts as resolver.limit allows ('jwt store is full').
@@ -47,6 +58,9 @@ def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     accounts, gaps = known(cluster, lambda node: node.accounts)
     yield from gaps
+    for each in cluster.nodes:
+        if isinstance(each.accounts, Missing) and _is_empty_list(each.accounts):
+            yield _lists_nothing(each.name, each.accounts)
     every = frozenset[str]().union(*(seen.value for seen in accounts.values()))
     for node in sorted(logs.keys() & accounts.keys()):
         events = [
@@ -62,6 +76,27 @@ def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
         events = [event for event in events if event.about] or events
         if events:
             yield _not_writable(cluster, node, events)
+
+
+def _is_empty_list(missing: Missing) -> bool:
+    return missing.reason is Reason.UNEXPECTED_RESPONSE and missing.where == "CLAIMS.LIST"
+
+
+def _lists_nothing(node: str, missing: Missing) -> Finding:
+    return Finding(
+        title=f"The resolver on {node} lists no accounts",
+        detail="The server cannot read its resolver directory, or the directory is empty. Users of accounts that the "
+        "server has not loaded may be refused.",
+        subject=Subject("node", node),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, missing.where, "at least the system account", "an empty list"),),
+        remedies=(
+            Remedy(
+                f"Look for 'too many open files' or 'permission denied' in the log of {node}. Or run the doctor there",
+                read_log((node,), 100),
+            ),
+        ),
+    )
 
 
 def _not_writable(cluster: Cluster, node: str, events: list[LogEvent]) -> Finding:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import combinations
-
-from msgspec import Struct
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -13,13 +10,11 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
-    Node,
     Remedy,
     Route,
     RouteConnection,
     Same,
     Seen,
-    Server,
     Severity,
     Subject,
     check,
@@ -28,6 +23,7 @@ from symphony_doctor.api import (
     size_words,
 )
 
+from ..common.route_pools import RouteEnd, expected_connections, lacks_connections, route_ends
 from ..common.samples import seconds_between
 from ..common.wording import DIVIDED, ISOLATED, SLOW_SERVER, account_words, listing
 from ..remedies.commands import report, restart
@@ -35,29 +31,6 @@ from ..remedies.network import pings, port_probes
 
 _MESSAGE_OVERHEAD = 64
 """Bytes of subject and protocol that a message is assumed to have: ROUTEZ counts only payloads as sent."""
-
-
-class _End(Struct, frozen=True):
-    """A route as one of its two servers reports it."""
-
-    node: Node
-    server: Server
-    route: Route
-
-
-def _pairs(cluster: Cluster) -> Iterator[tuple[_End, _End]]:
-    """Yield both ends of each route. Servers with different identities refuse some connections, and are left out."""
-    ends = {
-        (node.server.value.server_id, route.remote_id): _End(node, node.server.value, route)
-        for node in cluster.nodes
-        if isinstance(node.server, Seen) and isinstance(node.routes, Seen)
-        for route in node.routes.value
-    }
-    servers = [node.server.value for node in cluster.nodes if isinstance(node.server, Seen)]
-    for one, other in combinations(servers, 2):
-        there, back = ends.get((one.server_id, other.server_id)), ends.get((other.server_id, one.server_id))
-        if there is not None and back is not None and one.system_account == other.system_account:
-            yield there, back
 
 
 def _gaps(cluster: Cluster) -> Iterator[Gap]:
@@ -72,7 +45,11 @@ def _gaps(cluster: Cluster) -> Iterator[Gap]:
     transient=True,
     must_last=True,
     needs=(Kind.ROUTES, Kind.SERVER),
-    explained_by=(*DIVIDED, *ISOLATED, Because("RT003", Same.NODES, severity=Severity.ERROR)),
+    explained_by=(
+        *DIVIDED,
+        *ISOLATED,
+        *(Because(code, Same.NODES, severity=Severity.ERROR) for code in ("RT002", "RT003")),
+    ),
 )
 def route_pool_incomplete(cluster: Cluster, *, settling_seconds: float = 10) -> Iterator[Finding | Gap]:
     """The route between two servers lacks some of its connections.
@@ -91,29 +68,15 @@ def route_pool_incomplete(cluster: Cluster, *, settling_seconds: float = 10) -> 
     Verify: `nats server list` shows the same number of routes for every server.
     """
     yield from _gaps(cluster)
-    for pair in _pairs(cluster):
-        fewest = min(pair, key=lambda end: end.route.connections)
-        pinned, pool = _expected(cluster, pair)
+    for pair in route_ends(cluster):
         is_settling = any(each.age < settling_seconds for end in pair for each in end.route.details)
-        if fewest.route.connections < pool + len(pinned) and not is_settling:
-            yield _incomplete(cluster, pair, fewest.route, pinned, pool)
+        if lacks_connections(cluster, pair) and not is_settling:
+            yield _incomplete(cluster, pair)
 
 
-def _expected(cluster: Cluster, pair: tuple[_End, _End]) -> tuple[frozenset[str], int]:
-    """Return the pinned accounts of a route and the size of its pool (nats-server, route.go: addRoute)."""
-    sizes = [end.server.route_pool_size for end in pair]
-    if any(size is not None and size < 0 for size in sizes):
-        return frozenset(), 1
-    routes = [route for end in pair for route in end.node.routes.get()]
-    pinned = frozenset(account for route in routes for account in route.accounts)
-    if None in sizes:
-        # a bundle of an earlier release: the other routes are the measure
-        every = (route for node in cluster.nodes if isinstance(node.routes, Seen) for route in node.routes.value)
-        return pinned, max(route.connections - len(route.accounts) for route in every)
-    return pinned | ({end.server.system_account or "" for end in pair} - {""}), max(filter(None, sizes), default=1)
-
-
-def _incomplete(cluster: Cluster, pair: tuple[_End, _End], route: Route, pinned: frozenset[str], pool: int) -> Finding:
+def _incomplete(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
+    route = min((end.route for end in pair), key=lambda each: each.connections)
+    pinned, pool = expected_connections(cluster, pair)
     one, other = (end.node for end in pair)
     expected, unrouted = pool + len(pinned), sorted(pinned.difference(route.accounts))
     if pair[0].server.system_account in unrouted:
@@ -177,7 +140,7 @@ def route_slow(
     Verify: `nats server report routes` shows short round trips.
     """
     yield from _gaps(cluster)
-    for pair in _pairs(cluster):
+    for pair in route_ends(cluster):
         one, other = (end.node.name for end in pair)
         trips = {end.node.name: _round_trip(end.route) for end in pair}
         if min(trips.values()) > most_round_trip:
@@ -206,7 +169,7 @@ def _round_trip(route: Route) -> float:
     return min((each.round_trip for each in route.details if each.round_trip), default=0.0)
 
 
-def _lasts(cluster: Cluster, end: _End, now: RouteConnection, least_bytes: int, least_seconds: float) -> bool:
+def _lasts(cluster: Cluster, end: RouteEnd, now: RouteConnection, least_bytes: int, least_seconds: float) -> bool:
     """Tell whether a backlog was in the earlier sample too, and drains slowly. One sample alone is a suspicion."""
     if not isinstance(cluster.earlier, Seen):
         return True

@@ -30,6 +30,7 @@ from symphony_doctor.api import (
     on_each,
 )
 
+from ..common.route_pools import lacks_connections, route_ends
 from ..common.route_targets import (
     address_of,
     are_connected,
@@ -191,10 +192,11 @@ def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tup
     """Report nodes whose only route is one address that is not the address of a single node."""
     reporting = [node for node in cluster.nodes if isinstance(node.routes, Seen)]
     is_split = not all(are_connected(one, other) for one, other in combinations(reporting, 2))
+    is_split |= any(lacks_connections(cluster, pair) for pair in route_ends(cluster))
     return Finding(
         title=f"The nodes have no routes to each other, only to {address}",
         detail="A load balancer or a name for all nodes can lead a server to itself, and the server then stops trying. "
-        + ("Some nodes are not connected now." if is_split else "The cluster can split at any restart."),
+        + ("Connections are missing now." if is_split else "The cluster can split at any restart."),
         subject=Subject("route", address),
         nodes=tuple(routes),
         evidence=tuple(

@@ -65,12 +65,11 @@ def test_ac001_near_miss_a_resolver_without_file_descriptors(start: Callable[...
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, limits[1]))
     try:
         access = ("--server", lab.node("node1").client_url, "--creds", str(lab.system_credentials))
-        _, report = Doctor(lab).run_with(*access, "--select", "AC001")
+        _, report = Doctor(lab).run_with(*access, "--select", "AC001,AC010")
     finally:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
 
-    assert report["findings"] == []
-    assert "cannot read its resolver directory" in str(report["checks"])
+    assert [each["title"] for each in report["findings"]] == ["The resolver on node2 lists no accounts"]
 
 
 def test_js033_fault_a_gateway_adds_peers(start: Callable[..., Lab], tmp_path: Path) -> None:
