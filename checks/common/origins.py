@@ -89,6 +89,17 @@ class Links:
             if name is not None and (origin := self._origin(stream, path, name)) is not None:
                 yield Link(stream, path, origin)
 
+    def namesakes(self) -> Iterator[tuple[str, StreamState]]:
+        """Yield the name and the state of each stream that can be the origin of a mirror, judged by its name alone.
+
+        A mirror that is in order with all of its origin's name needs no link. That is most of a large cluster.
+        """
+        names = {each.config.mirror for each in self._cluster.streams}
+        for each in self._cluster.streams:
+            name = each.config.name
+            if name in names and each.config.mirror != name and each.state is not None:
+                yield name, each.state
+
     def subjects(self, stream: Stream) -> tuple[str, ...] | None:
         """Return patterns for all subjects that new messages of a stream can have; ``None`` if they are unknown."""
         for _ in range(_DEEPEST):

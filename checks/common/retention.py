@@ -20,7 +20,7 @@ def led_state(stream: Stream) -> StreamState | None:
 
 def setting(config: StreamConfig, key: str) -> str:
     """Return a setting without quotation marks; empty if it is not set, false or zero."""
-    return next((value.strip('"') for path, value in config.settings if path == key), "")
+    return dict(config.settings).get(key, "").strip('"')
 
 
 def limit(config: StreamConfig, key: str) -> float:

@@ -16,7 +16,7 @@ def recreate_consumer(cluster: Cluster, consumer: Consumer) -> tuple[AnyStep, ..
     """Return the steps after which a consumer starts where its deliver policy says."""
     file = _file(cluster, "consumer", consumer.account, consumer.stream, consumer.name)
     return (
-        *_save(Nats(("consumer", "info", consumer.stream), consumer.name, changes=False), file),
+        *_save(Nats(("consumer", "info", consumer.stream), consumer.name), file),
         nats("consumer", "rm", consumer.stream, name=consumer.name, options=("-f",)),
         nats("consumer", "add", consumer.stream, name=consumer.name, options=("--config", file)),
     )
@@ -25,10 +25,10 @@ def recreate_consumer(cluster: Cluster, consumer: Consumer) -> tuple[AnyStep, ..
 def recreate_mirror(cluster: Cluster, mirror: Stream) -> tuple[AnyStep, ...]:
     """Return the steps after which a mirror copies its origin again. A mirror on disk is backed up first."""
     file, key = _file(cluster, "mirror", mirror.account, mirror.name), StreamKey(mirror.account, mirror.name)
-    info = Nats(("stream", "info"), mirror.name, changes=False)
+    info = Nats(("stream", "info"), mirror.name)
     add = keeping_settings(nats("stream", "add", name=mirror.name, options=("--config", file)), mirror.config)
     # a version that would drop a setting must fail before the mirror is deleted
-    dry_run = Nats(("stream", "edit"), mirror.name, (add.options[-1], "--dry-run"), changes=False, version=add.version)
+    dry_run = Nats(("stream", "edit"), mirror.name, (add.options[-1], "--dry-run"), version=add.version)
     guard = (dry_run,) if add.version else ()
     backup: tuple[AnyStep, ...] = (
         (back_up_stream(cluster, key), *require_backups([key])) if mirror.config.is_file else ()
@@ -44,6 +44,7 @@ def _file(cluster: Cluster, kind: str, *names: str) -> str:
 
 def _save(info: Nats, file: str) -> tuple[AnyStep, ...]:
     """Save a configuration. If the block is pasted again after the deletion, it must not overwrite the only copy."""
+    # no step counts as read-only: the deletion must be in their chain of &&
     return (
         Run(("test", "!", "-s", file)),
         replace(info, options=("--json",), pipe=("tee", file)),

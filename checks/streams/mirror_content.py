@@ -86,14 +86,19 @@ def mirror_differs(
     yield from known(cluster, lambda node: node.jetstream)[1]
     yield from known(cluster, lambda node: node.server)[1]
     comparison = _Comparison(cluster, behind_seconds, young_seconds)
-    for link in comparison.links:
-        own, origin = led_state(link.stream), led_state(link.origin)
-        if own is None or origin is None:
+    contents: dict[str | None, set[tuple[int, int]]] = {}
+    for name, state in comparison.links.namesakes():
+        contents.setdefault(name, set()).add((state.messages, state.last_sequence))
+    for stream in cluster.streams:
+        config, own = stream.config, led_state(stream)
+        if own is None or (config.mirror is None and not config.sources):
             continue
-        if link.is_mirror and (own.messages, own.last_sequence) == (origin.messages, origin.last_sequence):
+        if contents.get(config.mirror) == {(own.messages, own.last_sequence)}:
             continue
-        if (finding := comparison.judge(link, own, origin)) is not None:
-            yield finding
+        for link in comparison.links.of(stream):
+            origin = led_state(link.origin)
+            if origin is not None and (finding := comparison.judge(link, own, origin)) is not None:
+                yield finding
 
 
 class _Comparison:

@@ -81,6 +81,7 @@ def mirror_unhealthy(
     nodes = by_server_name(cluster)
     states = states_before(cluster)
     existing, links = _existing(cluster), Links(cluster)
+    newest = dict(sorted((name, each.created_at) for name, each in links.namesakes()))
     for stream in cluster.streams:
         state = stream.state
         # the leader alone follows the origin: of what the others say nothing is true
@@ -97,7 +98,8 @@ def mirror_unhealthy(
                 fault = _lagging(upstream, upstream_before(then, upstream), seconds_between(cluster))
             if fault is not None:
                 faults[upstream.name] = fault
-        if (origin := _replaced_origin(links, stream, state)) is not None:
+        is_older = 0 < state.first_at < newest.get(stream.config.mirror or "", 0.0)
+        if is_older and (origin := _replaced_origin(links, stream, state)) is not None:
             yield _outlived(cluster, stream, node, origin)
         elif faults:
             is_gone = not any(fault.is_lag for fault in faults.values()) and _is_gone(stream, faults, existing)

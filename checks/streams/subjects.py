@@ -18,6 +18,7 @@ from symphony_doctor.api import (
     Risk,
     Severity,
     Stream,
+    StreamConfig,
     check,
     known,
     plural,
@@ -162,16 +163,16 @@ def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
         if unmatched and not is_draining:
             yield _of_consumer(cluster, reader, unmatched, subjects or ())
     for stream in cluster.streams:
-        if (stream.config.mirror is None and not stream.config.sources) or not _has_filters(stream):
-            continue
-        for link in links.of(stream):
+        for link in links.of(stream) if _may_filter(stream.config) else ():
             subjects = subjects_of(link.origin.account, link.origin.name)
             if unmatched := _unmatched(link.filters, subjects):
                 yield _of_link(cluster, link, unmatched, subjects or ())
 
 
-def _has_filters(stream: Stream) -> bool:
-    return any(path.endswith((".filter_subject", ".src")) for path, _ in stream.config.settings)
+def _may_filter(config: StreamConfig) -> bool:
+    if config.mirror is None:
+        return bool(config.sources)
+    return not dict(config.settings).keys().isdisjoint(("mirror.filter_subject", "mirror.subject_transforms.0.src"))
 
 
 def _unmatched(filters: Sequence[str], subjects: Sequence[str] | None) -> list[str]:
