@@ -16,9 +16,13 @@ from typing import Any, NamedTuple
 
 import pytest
 from msgspec.structs import replace
+from symphony_doctor.checks.common.consumers import Reader
 from symphony_doctor.checks.remedies import backups
 from symphony_doctor.checks.remedies.commands import nats, peer_removal, push_commands, report, rescue, show
+from symphony_doctor.checks.remedies.mirrors import accept_alike, purge_removed, set_ttl
 from symphony_doctor.checks.remedies.nats_versions import keeping_settings
+from symphony_doctor.checks.remedies.recreating import recreate_mirror
+from symphony_doctor.checks.remedies.redelivery import deliver_again
 from symphony_doctor.checks.remedies.scaling import config_of, edit_stream
 
 from symphony_doctor.engine.run import run
@@ -26,6 +30,7 @@ from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.blocks import blocks_of
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.jetstream import Delivery
 from symphony_doctor.model.steps import AnyStep, Nats
 from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -34,6 +39,7 @@ from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import USER, healthy, installed_checks, stream_state
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 from tests.remedies.hosts import find_nats
+from tests.unit.checks.message_flows import consumer, having, stream
 from tests.unit.checks.test_streams import plus
 
 from .broken_clusters import broken_clusters
@@ -49,8 +55,12 @@ STREAMS = {
     "atomic": {"allow_atomic": True},
     "fast": {"allow_batched": True},
     "led": {"num_replicas": 3},
+    "KV_view": buckets.bucket_config("KV_view", 1)
+    | {"subjects": [], "mirror": {"name": "KV_plain"}, "mirror_direct": True},
+    "copy": OWN | {"subjects": [], "mirror": {"name": "orders"}},
 }
 MESSAGES = 5
+_AS_STORED = {"retention": "limits", "max_msgs": -1, "max_consumers": -1}
 
 Streams = dict[str, dict[str, Any]]
 
@@ -93,6 +103,7 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
         add = keeping_settings(add, config_of(cluster, StreamKey(account, name)))
         yield Paste((add,), says="already in use with a different configuration", is_refused=True)
     yield Paste((nats("consumer", "add", "led", name="reader", options=("--config", f"{store}/consumer.inf")),))
+    yield from _of_accounting(cluster, account)
     yield Paste((nats("consumer", "cluster", "step-down", "led", name="reader"),))
     yield Paste((nats("stream", "cluster", "step-down", name="led", options=("--preferred", "LEADER", "-f")),))
     for push in push_commands(f"{store}/a.jwt"):
@@ -117,6 +128,27 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
         show("consumer", "info", "led", name="reader"),
     ):
         yield Paste((rediagnose,))
+
+
+def _of_accounting(cluster: Cluster, account: str) -> Iterator[Paste]:
+    """Yield the forms that deliver messages again, and those that change mirrors."""
+    orders, view, copy = (cluster.stream(account, name) for name in ("orders", "KV_view", "copy"))
+    assert orders
+    assert view
+    assert copy
+    reader = Reader(
+        "node1", consumer("led", None, "reader"), Delivery(0, filters=("led.*",)), orders, stream("led", 1, 5)
+    )
+    for remedy in deliver_again(having(), reader):
+        yield Paste(remedy.commands)
+    yield Paste(recreate_mirror(cluster, copy))
+    yield Paste(purge_removed(cluster, view, orders, 1).commands, says='"purged":0')
+    yield Paste((set_ttl(view.config, 10**15),), {"KV_view": {"max_age": 10**15}})
+    window = replace(copy.config, settings=(("duplicate_window", str(10**18)),))
+    yield Paste((set_ttl(window, 10**14),), {"copy": {"max_age": 10**14}})
+    yield Paste(accept_alike(cluster, copy, orders).commands, {"copy": {"max_msg_size": 2**26}})
+    yield Paste((nats("stream", "edit", name="led", options=("--no-ack", "-f")),), {"led": {"no_ack": True}})
+    yield Paste((show("stream", "subjects", name="orders"),), says="orders.1")
 
 
 def forms(step: Nats) -> set[tuple[str, ...]]:
@@ -144,10 +176,11 @@ def test_every_printed_form_is_pasted(tmp_path_factory: pytest.TempPathFactory) 
     }
     settings = {"KV_own": "max_age", "silent": "no_ack", "atomic": "allow_atomic", "fast": "allow_batched"}
     cluster = healthy()
-    for name in STREAMS:
+    for name, config in STREAMS.items():
         state = stream_state(name, USER, ("node1",))
         own = ((settings[name], "1000000000000" if name == "KV_own" else "true"),) if name in settings else ()
-        cluster = plus(cluster, replace(state, config=replace(state.config, settings=own)))
+        made = stream(name, 1, 5, config | _AS_STORED).config if "mirror" in config else None
+        cluster = plus(cluster, replace(state, config=made or replace(state.config, settings=own)))
     steps = [step for each in pastes(cluster, USER, USER, "") for step in each.steps if isinstance(step, Nats)]
     assert ("kv", "edit", "--replicas") in printed
     assert printed - set().union(*map(forms, steps)) == set()
@@ -160,7 +193,7 @@ async def fill(lab: Lab) -> None:
             wanted = {"name": name, "subjects": [f"{subject}.>"]} | config
             # a message without an acknowledgement is lost until the client's server knows of the new stream
             await buckets.create_streams(client, [wanted | {"no_ack": False}])
-            for number in range(MESSAGES):
+            for number in range(0 if "mirror" in config else MESSAGES):
                 # two values of a key are the history of a bucket
                 key = f"{subject}.{number if name == 'KV_plain' else number // 2}"
                 await buckets.put(client, key, b"%d" % number)
@@ -183,6 +216,8 @@ async def contents(lab: Lab) -> tuple[dict[str, Any], str]:
                 await asyncio.sleep(0.1)
             follower = others[0]["name"] if name == "led" else follower
             config = info["config"]
+            if "mirror" in config:
+                config.pop("duplicate_window", None)  # it has no effect there
             config["metadata"] = {key: each for key, each in config["metadata"].items() if not key.startswith("_nats.")}
             asked = ({"seq": number + 1} for number in range(info["state"]["messages"]))
             messages = [(await buckets.request(client, f"STREAM.MSG.GET.{name}", each))["message"] for each in asked]
