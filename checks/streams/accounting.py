@@ -162,7 +162,8 @@ def _stuck(readers: Sequence[Reader], before: Sequence[Reader], now: float) -> i
     if all(first <= each.state.last_sequence and _is_past(each, first) for each in (*readers, *before)):
         return max(1, surplus)
     is_quiet = now - max(state.last_at, *(each.consumer.active_at for each in readers)) > _QUIET
-    return max(0, surplus) if is_quiet and all(each.state.messages == state.messages for each in before) else 0
+    contents = {(each.state.messages, each.state.last_sequence) for each in (*readers, *before)}
+    return max(0, surplus) if is_quiet and len(contents) == 1 else 0
 
 
 def _is_past(reader: Reader, sequence: int) -> bool:

@@ -141,7 +141,8 @@ class _Comparison:
     def _surplus(self, one: StreamState, other: StreamState) -> int:
         """Return the least number of messages that one stream has, and that the other has removed or skipped."""
         age = limit(one.config, "max_age")
-        if age <= limit(other.config, "max_age") and one.first_at + age / NANOSECONDS < self._now + _EXPIRY:
+        now = max(self._now, one.last_at, other.last_at)
+        if age <= limit(other.config, "max_age") and one.first_at + age / NANOSECONDS < now + _EXPIRY:
             return 0
         if one.last_sequence < other.last_sequence and _can_shrink(other):
             return 0
@@ -157,7 +158,8 @@ class _Comparison:
         else:
             # a source has its own sequences, and stores a message with the time of its arrival
             has_time = bool(own.messages and not removes_acknowledged(own.config)) or not own.last_sequence
-            behind, exists = has_time and origin.last_at > own.last_at + CLOCKS, not origin.deleted
+            is_older = origin.last_at - own.last_at > self._behind_seconds or _outlives(own, origin)
+            behind, exists = int(has_time and is_older), not origin.deleted
         is_recent = self._now - origin.last_at < self._behind_seconds
         # the origin's last message may have been deleted before it was copied
         if behind <= 0 or not (exists or is_recent or upstream.lag):
@@ -241,7 +243,7 @@ class _Comparison:
 
     def _stalled(self, link: Link, own: StreamState, origin: StreamState) -> Finding:
         name = link.origin.name
-        if not link.is_mirror and 0 < own.last_at < origin.created_at - CLOCKS < origin.first_at:
+        if not link.is_mirror and _outlives(own, origin):
             detail = "The source waits for the sequence after the last one of the former stream."
             what = f"lacks {plural(origin.messages, 'message')} of its source {name}, which was created again"
             title = (
@@ -261,6 +263,11 @@ class _Comparison:
             "Check the log of its node for errors of this stream", (show("stream", "info", name=link.stream.name),)
         )
         return replace(found, remedies=found.remedies or (check_it,))
+
+
+def _outlives(own: StreamState, origin: StreamState) -> bool:
+    """Tell whether a stream with sources has stored nothing since its origin was created again."""
+    return 0 < own.last_at < origin.created_at - CLOCKS < origin.first_at and own.created_at < origin.created_at
 
 
 def _can_shrink(state: StreamState) -> bool:

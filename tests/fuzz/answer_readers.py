@@ -90,6 +90,14 @@ def recorded() -> Mapping[str, bytes]:
     return {"CONNZ": _closed_connections(), **{name: samples.bundled(f"node2/{name}.json")[0] for name in endpoints}}
 
 
+def _open_connections() -> bytes:
+    """Return what a server says of a client that is a service."""
+    subscriptions = [{"subject": "$SRV.PING", "msgs": 0}, {"subject": "shop.prices.*", "qgroup": "q", "msgs": 3}]
+    client = {"name": "a", "account": "A", "in_msgs": 3, "subscriptions": 2, "subscriptions_list_detail": subscriptions}
+    data = {"total": 2, "connections": [client]}
+    return json.dumps({"server": {"name": "node2", "id": SERVER}, "data": data}).encode()
+
+
 def _closed_connections() -> bytes:
     """Return what a server says of clients that it refused: bundles do not hold it."""
     client = {"cid": 7, "ip": "10.0.0.7", "name": "a", "stop": "2026-12-24T05:57:53.757115493Z"}
@@ -227,7 +235,7 @@ READERS: Final = {
         endpoint: Reader(partial(asked, endpoint), (), partial(samples.bundled, f"{endpoint}.json"))
         for endpoint in ("VARZ", "ROUTEZ", "JSZ", "RAFTZ", "HEALTHZ")
     },
-    "CONNZ": Reader(partial(asked, "CONNZ"), (), lambda: (_closed_connections(),)),
+    "CONNZ": Reader(partial(asked, "CONNZ"), (), lambda: (_closed_connections(), _open_connections())),
     "INFO": Reader(_greeting, (), lambda: (_info(client_id=7, tls_required=True), _info(client_id=7), _info())),
     "resolver": Reader(_held, (), _resolver),
     "cluster-info": Reader(replica_count, (), lambda: (b'{"a":{"Replicas":3,"b":[{"replicaCount":1}]}}',)),

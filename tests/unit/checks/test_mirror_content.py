@@ -113,6 +113,7 @@ NEAR_MISSES = {
     "the last message was deleted": having(stream("LOG", 1, 9, messages=8), stream("COPY", 1, 8, MIRROR)),
     "a longer history": bucket({}, {"max_msgs_per_subject": 10}),
     "markers": bucket({"max_age": SECOND, "subject_delete_marker_ttl": SECOND}, {}),
+    "the clock of the origin is ahead": pair((1, 9), (1, 9), SOURCE, last_at=NOW - 304),
     "a source that follows": pair((1, 9), (1, 70), SOURCE),
     "another domain": pair((1, 9), (1, 70), {"mirror": {"name": "LOG", "external": {"api": "$JS.hub.API"}}}),
 }
