@@ -124,10 +124,7 @@ def test_js034_fault_snapshots_fail_and_a_log_grows(start: Callable[..., Lab], t
     lab = start(nodes=3)
 
     async def fill() -> None:
-        # without a restart, the first meta snapshot comes after a minute
-        await common.stop_all(lab, common.names(lab))
-        await common.start_all(lab, common.names(lab))
-        await lab.wait_healthy()
+        await leadership.move_meta_leader(lab, "node2")
         async with lab.client("alice") as client:
             config = {"name": "BIG", "subjects": ["big"], "num_replicas": 3, "max_msgs": 2}
             await buckets.create_streams(client, [config])
@@ -148,6 +145,8 @@ def test_js034_fault_snapshots_fail_and_a_log_grows(start: Callable[..., Lab], t
             await lab.wait_healthy()
 
     asyncio.run(fill())
+    # a new leader takes a snapshot; otherwise the first one comes after a minute
+    asyncio.run(leadership.move_meta_leader(lab, "node1"))
     wait_for_meta(lab, "snapshot", lambda meta: "last_duration" in meta.get("snapshot", {}))
     assert selected(lab, "nats", "JS034") == []
     inventory = tmp_path / "symphony-doctor.toml"
