@@ -51,7 +51,13 @@ _DAMAGE = {
 }
 
 
-@check("JS025", name="message-block-damaged", severity=Severity.ERROR, needs=(Kind.STORED_COPIES,))
+@check(
+    "JS025",
+    name="message-block-damaged",
+    severity=Severity.ERROR,
+    needs=(Kind.STORED_COPIES,),
+    explained_by=(Because("JS009", Same.NODES, "file", Severity.ERROR),),
+)
 def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A message block in a node's store is damaged.
 

@@ -11,6 +11,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity, Subject
+from symphony_doctor.model.overview import Verified
 from symphony_doctor.model.report import (
     BaselineChanges,
     CheckResult,
@@ -233,6 +234,25 @@ class SinceV1(Struct, frozen=True):
     unknown: list[str]
 
 
+class SkippedStreamV1(Struct, frozen=True):
+    """A stream with a copy that was not verified."""
+
+    stream: str
+    reason: str
+
+
+class VerifiedV1(Struct, frozen=True):
+    """What `verify` has read; sizes in bytes."""
+
+    nodes: list[str]
+    streams: int
+    copies: int
+    size: int
+    size_without_checksums: int
+    streams_not_compared: int
+    skipped: list[SkippedStreamV1]
+
+
 class ReportV1(Struct, frozen=True):
     """The whole document."""
 
@@ -252,6 +272,7 @@ class ReportV1(Struct, frozen=True):
     interrupted: bool = False
     access: list[AccessV1] = field(default_factory=list)
     next_command: str | None = None
+    verified: VerifiedV1 | None = None
 
 
 def to_json(report: Report) -> str:
@@ -303,6 +324,7 @@ def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
             if each.failure is None
         ],
         next_command=writable(shell_line(*report.next_command)) if report.next_command else None,
+        verified=_verified(report.overview.verified) if report.overview.verified is not None else None,
     )
 
 
@@ -387,6 +409,12 @@ def _remedy(remedy: Remedy) -> RemedyV1:
     )
 
 
+def _verified(sums: Verified) -> VerifiedV1:
+    skipped = [SkippedStreamV1(writable(name), writable(missing.why)) for name, missing in sums.skipped]
+    nodes = [writable(each) for each in sums.nodes]
+    return VerifiedV1(nodes, sums.streams, sums.copies, sums.size, sums.unchecked, sums.alone, skipped)
+
+
 def _members(value: object) -> dict[str, object]:
     if not isinstance(value, Struct):
         raise TypeError(f"{type(value).__name__} is not part of a report")
@@ -403,6 +431,7 @@ def _members(value: object) -> dict[str, object]:
             "mutes": value.mutes,
             "thresholds": value.thresholds,
             "interrupted": value.interrupted,
+            "verified": value.verified,
         }
         return {name: member for name, member in members.items() if there.get(name, True)}
     return members

@@ -104,6 +104,7 @@ def test_js026_near_miss_a_rebuilt_copy_has_other_blocks(stopped: Filled) -> Non
     assert files[0] != files[1]
     done = verify("LARGE", *nodes_of(stopped.lab), "--offline", "--json")
     assert (done.status, done.check("JS026")["status"]) == (0, "passed")
+    assert [done.report["verified"][each] for each in ("streams", "copies", "streams_not_compared")] == [1, 3, 0]
 
 
 @pytest.mark.parametrize("names", [(), ("node2",)], ids=["three stores", "one alone"])
