@@ -29,6 +29,14 @@ HARMLESS: Final = (
         "A health check sends plain HTTP to the WebSocket port. LB003 checks that a load balancer forwards handshakes.",
     ),
     (
+        r"Healthcheck: js-enabled deprecated",
+        "A health check uses a former name of an option, which still works.",
+    ),
+    (
+        r"Failed to install snapshot .*: store is closed",
+        "A stream or a consumer stops while it saves its state.",
+    ),
+    (
         r"no longer falling behind|Quorum resumed",
         "The server reports that a problem is over.",
     ),
@@ -38,6 +46,7 @@ HARMLESS: Final = (
 _ROUTINE: Final = lazy_pattern(
     # elections, and replicas that catch up
     r"^RAFT \[|Catchup for |[Ff]alling behind|Healthcheck failed|Resetting stream|[Ss]napshot|catchup|, retrying"
+    r"| is not current"
     # requests to a server that is away
     r"|Did not receive |out of order remote|create (?:mirror|source) consumer|Peer selection: "
     # JWTs that are on their way

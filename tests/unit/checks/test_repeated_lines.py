@@ -135,6 +135,8 @@ def test_lg005_near_miss_many_lines_at_the_start_and_one_now() -> None:
 def test_lg005_near_miss_catch_up_for_less_than_a_minute() -> None:
     """A catch-up stalls for less than a minute."""
     assert silent("LG005", logged(*repeating(STALLED, 58)))
+    electing = f"[WRN] JetStream consumer '{USER} > KV_jobs > c' is not current: group node unhealthy"
+    assert silent("LG005", logged(*repeating(electing, 58)))
     assert only("LG005", logged(*repeating(STALLED, 62))).severity is None
 
 
@@ -152,6 +154,8 @@ def test_one_health_check_on_the_route_port_hides_nothing() -> None:
         "[ERR] 10.0.0.9:4711 - rid:5 - TLS route handshake error: tls: client didn't provide a certificate",
         """[ERR] 10.0.0.9:4711 - rid:5 - Router parser ERROR, state=0, i=0: proto='"GET / HTTP/1.1\\r\\n"...'""",
         "[ERR] 10.0.0.9:4711 - websocket handshake error: invalid value for header 'Upgrade'",
+        "[WRN] Healthcheck: js-enabled deprecated, use js-enabled-only instead",
+        f"[WRN] Failed to install snapshot for '{USER} > KV_jobs > c{{}}' [C-R3F-Y54LtIrZ]: store is closed",
         "[WRN] RAFT [yrzKKRBu - _meta_] Health check OK, no longer falling behind",
     ],
 )
