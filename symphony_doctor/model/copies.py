@@ -23,6 +23,9 @@ _QUIET: Final = 20.0
 _REACHED: Final = 2.0
 """Seconds within which a leader has contact with a replica: it sends a heartbeat each second."""
 
+_SWEPT: Final = 300.0
+"""Seconds after its start within which a server removes acknowledged messages: it checks every 120 to 150 s."""
+
 _UNKNOWN_CLOCK: Final = 40.0
 """Assumed lag in seconds of a server's clock that was not read."""
 
@@ -223,12 +226,30 @@ class Copies:
         if not differing:
             return None
         voters = [leader, *(each for each in followers if each.is_current or each in differing)]
+        if comparison.is_consumed:
+            voters = [each for each in voters if not self._has_leftovers(each, voters, comparison)]
         whole = [each for each in voters if not any(comparison.has_own(other, each) for other in voters)]
         sides = ([other for other in voters if not comparison.differs(each, other)] for each in whole or voters)
-        kept = max(sides, key=len)
+        kept = max(sides, key=len, default=[])
+        if comparison.is_consumed:
+            # more messages are no sign of a better copy if acknowledgements remove them
+            equal = ([other for other in voters if not comparison.differs(each, other)] for each in voters)
+            kept = max((kept, *equal), key=len)
         odd = tuple(each for each in voters if each not in kept)
+        if not odd:
+            return None
         is_contested = any(comparison.may_have_own(each, kept[0]) for each in odd)
         return Vote(stream, tuple(kept), odd, name, is_contested)
+
+    def _has_leftovers(self, copy: Copy, voters: Iterable[Copy], comparison: Comparison) -> bool:
+        """Tell whether a copy alone has more messages because they were acknowledged while its server was down."""
+        node = self._cluster.node(copy.node)
+        if node is None or not isinstance(node.server, Seen) or self._now - node.server.value.started_at > _SWEPT:
+            return False
+        others = [each for each in voters if each is not copy]
+        return all(comparison.differs(copy, each) and not is_other_history(each, copy) for each in others) and any(
+            each.removed > copy.removed for each in others
+        )
 
     def _comparison(self, stream: Stream) -> Comparison:
         copies = self.of(stream)

@@ -296,6 +296,16 @@ def test_js016_near_miss_a_difference_in_both_samples_that_will_pass(
     assert silent("JS016", written(before, now, **settings))
 
 
+@pytest.mark.parametrize("uptime", [60, 3600])
+def test_js016_near_miss_a_restarted_server_keeps_acknowledged_messages(uptime: int) -> None:
+    """Seen on 2.10.26. If they stay, that copy is named, and not the two that have removed them."""
+    before, now = (((241, 865, last), (1, 865, last), (1, 865, last)) for last in (1283, 1351))
+    cluster = written(before, now, retention='"interest"')
+    server = replace(cluster.nodes[0].server.get(), started_at=NOW - uptime)
+    findings = judge("JS016", changed(cluster, "node1", server=Seen(server, "VARZ"))).findings
+    assert [(each.nodes, bool(each.decision)) for each in findings] == ([] if uptime == 60 else [(("node1",), True)])
+
+
 KEY = ((SYMPHONY, FIRST),)
 STEPS = {
     "scaled down": Discard(KEY, replicas=1),
