@@ -35,6 +35,7 @@ from enum import StrEnum
 from typing import Final, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.identity import Tier
@@ -54,6 +55,7 @@ __all__ = [
     "Verdict",
     "preflight",
     "preflight_scaling",
+    "preflight_unmeasured",
 ]
 
 HEADROOM_PERCENT: Final = 10
@@ -61,6 +63,8 @@ HEADROOM_PERCENT: Final = 10
 
 SMALL: Final = 16 * 1024 * 1024
 """Bytes that all changes together may add to a node whose room is unknown, as it is without the system account."""
+
+_ASSUMED_SIZES: Final = (100 * 2**30, 10 * 2**30, 2**30, 100 * 2**20)
 
 NO_PLACEMENT_TAG: Final = "!jetstream"
 
@@ -137,6 +141,25 @@ def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) ->
         return ()
     room = Room.of_cluster(cluster)
     return preflight(room, (Change(room.streams[each.account, each.name], replicas) for each, replicas in every))
+
+
+def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
+    """Return verdicts for the largest round size that every stream of unknown size may have; none if that is small.
+
+    That size is in ``Verdict.change.stream``.
+    """
+    every = tuple(wanted)
+    if all(each.state is not None for each, _ in every):
+        return ()
+    room = Room.of_cluster(cluster)
+    for size in _ASSUMED_SIZES:
+        sized = {key: replace(each, size=size) for key, each in room.streams.items() if each.size is None}
+        assumed = replace(room, streams={**room.streams, **sized})
+        changes = (Change(assumed.streams[each.account, each.name], replicas) for each, replicas in every)
+        verdicts = preflight(assumed, changes)
+        if all(each.fits for each in verdicts):
+            return verdicts
+    return ()
 
 
 class _Measure(StrEnum):
