@@ -156,7 +156,7 @@ from symphony_doctor.safety.next_start import (
 )
 from symphony_doctor.safety.node_store import StreamKey, former_system_account, held_streams, will_be_clustered
 from symphony_doctor.safety.prediction import Prediction
-from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling
+from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling, preflight_unmeasured
 from symphony_doctor.steps.containers import pod_of, start_pod
 
 VERSION = 8
@@ -441,6 +441,7 @@ __all__ = [
     "plural",
     "pod_of",
     "preflight_scaling",
+    "preflight_unmeasured",
     "quorum_of",
     "replicas_wanted",
     "reported_accounts",
