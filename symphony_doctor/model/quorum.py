@@ -52,12 +52,10 @@ def quorum_of(cluster: Cluster) -> Quorum:
     if views:
         node, view = max(views, key=lambda each: (bool(each[1].leader), each[1].size, len(each[1].replicas)))
         quorum = _counted(cluster, node, view, every)
-        if not quorum.removed or not has_gateways(cluster):
+        if quorum.size <= len(quorum.members) or not has_gateways(cluster):
             return quorum
         leading = next((each for teller, each in views if each.leader == teller.peer_name), None)
-        active = _active(leading or view, is_leader=leading is not None)
-        up = tuple(each for each in quorum.removed if each.peer_id in active)
-        return replace(quorum, removed=(), remote=quorum.removed, remote_up=up, is_confirmed=leading is not None)
+        return _with_remote(cluster, quorum, leading or view, is_leader=leading is not None)
     stored = [
         node.store.value.meta.value
         for node in cluster.nodes
@@ -73,6 +71,19 @@ def has_gateways(cluster: Cluster) -> bool:
     return any(isinstance(node.server, Seen) and node.server.value.gateways for node in cluster.nodes) or any(
         each.path[:2] == ("gateway", "gateways") for config in configs for each in config.settings
     )
+
+
+def _with_remote(cluster: Cluster, quorum: Quorum, view: MetaView, *, is_leader: bool) -> Quorum:
+    """Return the quorum of a cluster with gateways, whose further peers are not removed nodes."""
+    remote, active = quorum.removed, _active(view, is_leader=is_leader)
+    if not view.replicas:
+        # older followers list the peers only in RAFTZ, without their state: a leader shows that enough are up
+        groups = (node.meta_group.value for node in cluster.nodes if isinstance(node.meta_group, Seen))
+        peers = {peer.peer_id: peer.name or peer.peer_id for group in groups for peer in group.peers}
+        remote = tuple(_removed(cluster, peers, {_peer(node): node.name for node in cluster.nodes}))
+        active = frozenset(peers if view.leader else ())
+    up = tuple(each for each in remote if each.peer_id in active)
+    return replace(quorum, removed=(), remote=remote, remote_up=up, is_confirmed=is_leader)
 
 
 def _active(view: MetaView, *, is_leader: bool) -> frozenset[str]:

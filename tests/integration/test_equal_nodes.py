@@ -40,15 +40,16 @@ def wait_for_meta(lab: Lab, what: str, holds: Callable[[dict[str, Any]], bool]) 
     asyncio.run(control.until(complaint, within=90, poll=0.3))
 
 
-def online(meta: dict[str, Any]) -> int:
-    return sum(not each.get("offline") for each in meta.get("replicas", ()))
-
-
 def test_ac012_fault_a_node_misses_the_deletion(start: Callable[..., Lab]) -> None:
     """The files show it, and so do the servers alone. No finding tells anybody to push the JWT."""
     lab = start(nodes=3)
     asyncio.run(faults.deletion_missed(lab, "bob", "node3"))
-    wait_for_meta(lab, "node3", lambda meta: online(meta) == 2)
+
+    async def complaint() -> str | None:
+        async with lab.system_client("node3") as system:
+            return None if len(await control.claims(system, expect=3)) == 3 else "node3 has no routes"
+
+    asyncio.run(control.until(complaint, within=60))
 
     for mode in ("both", "nats", "files"):
         (finding,) = selected(lab, mode, "AC001,AC012")
@@ -104,7 +105,7 @@ def test_js033_fault_a_gateway_adds_peers(start: Callable[..., Lab], tmp_path: P
         lab.state.helpers.append(
             processes.start(command, directory=config.parent, output=config.parent / "out", detached=False)
         )
-    wait_for_meta(lab, "five peers", lambda meta: online(meta) == 4)
+    wait_for_meta(lab, "five peers", lambda meta: meta.get("cluster_size") == 5)
     asyncio.run(leadership.move_meta_leader(lab, "node1"))
     wait_for_meta(lab, "current peers", lambda meta: sum(each["current"] for each in meta.get("replicas", ())) == 4)
 
