@@ -5,6 +5,7 @@ from __future__ import annotations
 from symphony_doctor.api import (
     AnyStep,
     Aside,
+    ByHand,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -110,6 +111,7 @@ def _delete(cluster: Cluster, deletion: Deletion) -> Remedy:
         f"If the account must stay deleted, move its JWT aside on {listing(node.name for node in deletion.holders)}"
         + (f". Then restart {listing(running)}, one node at a time" if running else ""),
         (
+            ByHand(heading="Make sure that the account was deleted on purpose"),
             *(_aside(cluster, node, f"{deletion.token.subject}.jwt") for node in deletion.holders),
             *restart_commands(running, wait=WAIT_UP),
         ),

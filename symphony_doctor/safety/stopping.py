@@ -219,5 +219,17 @@ def _unknown(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, st
     for node in cluster.nodes:
         if not node.is_down and isinstance(node.jetstream, Missing):
             yield node.name, node.jetstream.why
-    if leaderless := sum(stream.state is None or not stream.by_leader for stream in cluster.streams):
+    # the streams of a deleted account get a leader only through restarts
+    deleted = frozenset(_deleted_accounts(cluster))
+    served = (stream for stream in cluster.streams if stream.account not in deleted)
+    if leaderless := sum(stream.state is None or not stream.by_leader for stream in served):
         yield "", f"no server leads {leaderless} of {len(cluster.streams)} streams"
+
+
+def _deleted_accounts(cluster: Cluster) -> Iterator[str]:
+    """Yield the accounts that a node has deleted, and does not serve again yet."""
+    for node in cluster.nodes:
+        if isinstance(node.server, Seen):
+            yield from (token.subject for token in node.server.value.deleted_accounts or ())
+        if isinstance(node.store, Seen) and isinstance(node.accounts, Seen):
+            yield from {token.subject for token in node.store.value.deleted_accounts} - node.accounts.value

@@ -177,7 +177,7 @@ class _Inquiry:
                 continue
             lacking = resolved - held[server_id]
             if server_id in streams:
-                lacking |= resolved & everywhere - {each.account for each in streams[server_id]}
+                lacking |= (resolved & everywhere) - {each.account for each in streams[server_id]}
             server = answered.server.value
             way = next((each for each in self._connections if each.server_id == server_id), self._connections[0])
             tokens = await deleted_claims(way, server, lacking, self._reading, deadline)

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Missing, RaftLog, Reason, Replica, Running, Seen, Severity, Token
 from symphony_doctor.formats.services.kubernetes_objects import PodObject, parse_object
-from symphony_doctor.model.jetstream import MetaSnapshot, MetaView
+from symphony_doctor.model.jetstream import MetaPeer, MetaSnapshot, MetaView
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge
 
@@ -73,6 +74,15 @@ def test_ac012_is_a_warning_with_the_files_of_one_node() -> None:
     assert (finding.severity, finding.title.endswith("and is back")) == (Severity.WARNING, True)
 
 
+def test_the_streams_of_a_deleted_account_do_not_block_a_restart() -> None:
+    def leaderless(cluster: Cluster) -> Cluster:
+        streams = tuple(replace(each, by_leader=False) if each.account == USER else each for each in cluster.streams)
+        return replace(cluster, streams=streams)
+
+    assert "no server leads" in str(stopping(leaderless(healthy()), ["node3"]).unknown)
+    assert stopping(leaderless(deleted("node1", "node2")), ["node3"]).unknown == ()
+
+
 def test_ac012_near_miss_restored_on_purpose() -> None:
     """The deletion had reached all nodes, or the JWT was issued again."""
     assert silent("AC012", deleted("node1", "node2", "node3", is_back=True))
@@ -105,6 +115,17 @@ def test_js033_near_miss_no_peer_behind_a_gateway() -> None:
 def test_js033_the_nodes_alone_have_no_quorum() -> None:
     assert "the nodes have no quorum" in only("JS033", with_peers(3)).detail
     assert only("JS033", with_peers(3, offline=True, leader="")).severity is Severity.ERROR
+
+
+def test_js033_older_followers_list_the_peers_only_in_raftz() -> None:
+    cluster = with_peers(3, leader="far0")
+    peers = tuple(MetaPeer(peer_id(name), name) for name in ("node1", "node2", "node3", "far0", "far1", "far2"))
+    for node in cluster.nodes:
+        reported = Seen(replace(node.jetstream.get(), meta=MetaView("far0", 6, ())), "JSZ")
+        group = Seen(replace(node.meta_group.get(), peers=peers), "RAFTZ")
+        cluster = changed(cluster, node.name, jetstream=reported, meta_group=group)
+    assert "far0, far1 and far2" in only("JS033", cluster).detail
+    assert silent("QU001", changed(cluster, "node3", running=DOWN))
 
 
 def test_no_remedy_removes_or_outvotes_the_peers_of_another_cluster() -> None:
