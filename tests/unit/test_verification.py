@@ -53,7 +53,8 @@ def test_no_option_turns_that_off(name: str) -> None:
     command = importlib.import_module(f"symphony_doctor.commands.{name.replace('-', '_')}").command
     every = list(options(command))
     assert every or name == "completion"
-    assert [option for option in every if LAX.search(option)] == []
+    # `fix --verify STREAM` is about stored messages
+    assert [option for option in every if LAX.search(option) and (name, option) != ("fix", "--verify")] == []
 
 
 @pytest.mark.parametrize("kind", [Inventory, NodeTable, Settings])
