@@ -45,6 +45,7 @@ from ..common.wording import (
 from ..remedies.backups import back_up_stream, restore_stream
 from ..remedies.commands import nats, option, restart, restart_commands
 from ..remedies.scaling import resubmit, set_replicas
+from ..remedies.single_copies import scale_if_small
 
 
 @check(
@@ -92,6 +93,7 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
         if isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
     }
     low = [stream for stream in cluster.streams if stream.config.is_file and stream.config.num_replicas < wanted]
+    by_hand = scale_if_small(cluster, low, wanted) if down else {}
     for stream, verdict in zip(low, preflight_scaling(cluster, ((each, wanted) for each in low)), strict=True):
         had = stream.config.num_replicas
         awaited = sorted(down | off) if cluster.size - len(down | off) < wanted else []
@@ -113,7 +115,7 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=subject_of(stream),
             nodes=holders,
             evidence=(EvidenceEntry(holders[0], _where(stream), f"num_replicas {wanted}", f"num_replicas {had}"),),
-            remedies=(scale,),
+            remedies=(scale, *by_hand.get((stream.account, stream.name), ())),
         )
 
 
