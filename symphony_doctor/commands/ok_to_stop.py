@@ -37,6 +37,7 @@ def command(request: Request, names: tuple[str, ...], *, is_json: bool) -> int:
       symphony-doctor ok-to-stop node2 && ssh node2 sudo systemctl restart symphony
       symphony-doctor ok-to-stop node2 --creds system.creds --server nats://node1:4222
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.model.copies import Copies
     from symphony_doctor.reports.stopping import stopping_document, stopping_lines
     from symphony_doctor.safety.stopping import stopping
 
@@ -46,7 +47,8 @@ def command(request: Request, names: tuple[str, ...], *, is_json: bool) -> int:
         nodes = ", ".join(printable(node.name) for node in cluster.nodes) or "none"
         raise UsageError(f"The cluster has no node {missing[0]}. Its nodes: {nodes}")
     found = stopping(cluster, names)
-    if found.needs_second_sample and request.is_live:
+    # a restart can give the lead to a copy that lacks messages
+    if (found.needs_second_sample or Copies(cluster).doubtful) and request.is_live:
         found = stopping(run_interruptible(sampled_again(cluster, partial(observe, request, known))), names)
     text = (
         json.dumps(stopping_document(found), indent=2)

@@ -101,12 +101,12 @@ def test_js016_fault_two_short_copies_and_one_of_them_leads(start: Callable[...,
     asyncio.run(faults.leads(lab, "node2"))
     before = asyncio.run(counts(lab, "FILES"))
     assert before["node1"] == MESSAGES > max(before["node2"], before["node3"])
-    found = eventually(lambda: with_code(diagnose(lab, *SAMPLES), "JS016"), "no finding")
+    found = eventually(lambda: with_code(diagnose(lab), "JS016"), "no finding")
     assert [each["nodes"] for each in found] == [["node2"], ["node3"]]
 
     output = ""
     for _ in range(3):
-        output = fix(lab, *SAMPLES)
+        output = fix(lab)
         assert "node1: mv " not in output
         assert asyncio.run(counts(lab, "FILES"))["node1"] == MESSAGES, output
         if is_whole(lab, "FILES"):
