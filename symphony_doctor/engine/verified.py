@@ -23,7 +23,7 @@ def verified_of(cluster: Cluster) -> Verified | None:
     every = [copy for each in stores.values() for copy in each.copies]
     read = [each for each in every if each.unverified is None]
     single = (cluster.stream(each.account, each.stream) for each in read if not each.compared)
-    failed = ((each.stream, each.unverified) for each in every if each.unverified is not None)
+    failed = ((each.account, each.stream, each.unverified) for each in every if each.unverified is not None)
     absent = _without_copy(cluster, requested.names, {(each.account, each.stream) for each in every})
     return Verified(
         nodes=tuple(name for name, each in stores.items() if any(copy.unverified is None for copy in each.copies)),
@@ -32,13 +32,18 @@ def verified_of(cluster: Cluster) -> Verified | None:
         size=sum(each.size for each in read),
         unchecked=sum(each.unchecked for each in read),
         alone=len({(each.account, each.name) for each in single if each is not None and each.config.num_replicas > 1}),
-        skipped=tuple(dict.fromkeys((*failed, *absent))),
+        skipped=tuple(dict.fromkeys((_owner(cluster, key), name, why) for key, name, why in (*failed, *absent))),
     )
+
+
+def _owner(cluster: Cluster, key: str) -> str:
+    account = cluster.account(key)
+    return account.name if account is not None and account.name else key[:8]
 
 
 def _without_copy(
     cluster: Cluster, names: tuple[str, ...], found: Collection[tuple[str, str]]
-) -> Iterator[tuple[str, Missing]]:
+) -> Iterator[tuple[str, str, Missing]]:
     for each in cluster.streams:
         if is_named(each.name, names) and (each.account, each.name) not in found:
-            yield each.name, _ELSEWHERE if each.config.is_file else _IN_MEMORY
+            yield each.account, each.name, _ELSEWHERE if each.config.is_file else _IN_MEMORY

@@ -174,8 +174,8 @@ class Moment(Struct, frozen=True):
 class Verified(Struct, frozen=True):
     """What `verify` has read. ``size`` is the bytes of all copies, ``unchecked`` those that were only compared.
 
-    ``alone`` counts the replicated streams of which only one copy was read. ``skipped`` has the reason for each stream
-    with a copy that was not verified.
+    ``alone`` counts the replicated streams of which only one copy was read. ``skipped`` has the account's name, the
+    name and the reason of each stream with a copy that was not verified.
     """
 
     nodes: tuple[str, ...]
@@ -184,7 +184,7 @@ class Verified(Struct, frozen=True):
     size: int
     unchecked: int
     alone: int
-    skipped: tuple[tuple[str, Missing], ...]
+    skipped: tuple[tuple[str, str, Missing], ...]
 
 
 class Overview(Struct, frozen=True):

@@ -237,6 +237,7 @@ class SinceV1(Struct, frozen=True):
 class SkippedStreamV1(Struct, frozen=True):
     """A stream with a copy that was not verified."""
 
+    account: str
     stream: str
     reason: str
 
@@ -410,7 +411,7 @@ def _remedy(remedy: Remedy) -> RemedyV1:
 
 
 def _verified(sums: Verified) -> VerifiedV1:
-    skipped = [SkippedStreamV1(writable(name), writable(missing.why)) for name, missing in sums.skipped]
+    skipped = [SkippedStreamV1(*map(writable, (account, name, missing.why))) for account, name, missing in sums.skipped]
     nodes = [writable(each) for each in sums.nodes]
     return VerifiedV1(nodes, sums.streams, sums.copies, sums.size, sums.unchecked, sums.alone, skipped)
 

@@ -24,9 +24,9 @@ def verified_lines(verified: Verified | None) -> Iterator[tuple[str, str]]:
     if verified.alone:
         yield "Not compared", f"only one replica of {plural(verified.alone, 'stream')} was read"
     by_reason: dict[str, list[str]] = {}
-    for stream, missing in verified.skipped:
-        by_reason.setdefault(missing.why, []).append(stream)
+    for account, stream, missing in verified.skipped:
+        by_reason.setdefault(missing.why, []).append(f"{stream} of {account}")
     for why, streams in list(by_reason.items())[:_MOST_REASONS]:
-        yield "Not verified", one_line(f"{listing(streams, 3)}: {why}")
+        yield "Not verified", one_line(f"{listing(streams, 2)}: {why}")
     if len(by_reason) > _MOST_REASONS:
         yield "Not verified", f"further streams, for {plural(len(by_reason) - _MOST_REASONS, 'other reason')}"

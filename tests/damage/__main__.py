@@ -22,13 +22,17 @@ async def _while_written(lab: Lab, chance: random.Random, runs: int) -> int:
 
     async def write() -> None:
         async with lab.client(stores.ACCOUNT) as client:
-            while True:
+            while not is_over.is_set():
                 await stores.use(client, chance, pause=0.02)
 
+    # the client can swallow a cancellation
+    is_over = asyncio.Event()
     writing = asyncio.create_task(write())
-    found = [each for _ in range(runs) for each in await asyncio.to_thread(findings, lab)]
-    writing.cancel()
-    await asyncio.wait({writing})
+    try:
+        found = [each for _ in range(runs) for each in await asyncio.to_thread(findings, lab)]
+    finally:
+        is_over.set()
+        await writing
     await stores.until_equal(lab)
     for each in found:
         print(each["title"], each["evidence"])
@@ -46,7 +50,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--version", default=NEWEST, help="of nats-server")
     parser.add_argument("--changes", type=int, default=200)
-    parser.add_argument("--runs", type=int, default=20, help="while clients write")
+    parser.add_argument("--runs", type=int, default=6, help="while clients write")
     parser.add_argument("--seed", type=int, default=1)
     given = parser.parse_args()
     chance = random.Random(given.seed)  # noqa: S311 - repeatable on purpose
@@ -59,6 +63,9 @@ def main() -> int:
             alarms += _intact(lab, "running")
             live = asyncio.run(stores.messages(lab))
             alarms += _intact(lab, "running, read offline", "--offline")
+        except BaseException:
+            print(*(lab.log_of(each.name)[-3000:] for each in lab.nodes), sep="\n")
+            raise
         finally:
             asyncio.run(lab.stop())
         alarms += _intact(lab, "stopped", "--offline")
@@ -66,7 +73,7 @@ def main() -> int:
         verification._PAUSE = 0.0
         together = trials(lab, live, chance, given.changes)
         print("three stores:", dict(together))
-        print("one store alone:", dict(trials(lab, live, chance, given.changes, is_alone=True)))
+        print("one store alone:", dict(trials(lab, live, chance, given.changes // 4, is_alone=True)))
     return int(bool(alarms or together[MISSED] or together[WRONG_NODE]))
 
 

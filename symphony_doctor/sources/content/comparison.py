@@ -65,6 +65,11 @@ class _Content:
     def digest(self) -> str:
         return self._given or hashlib.sha256(self.data or b"").hexdigest()
 
+    def begins_like(self, other: _Content) -> bool:
+        """Tell whether one of two blocks is the beginning of the other, as while clients write."""
+        mine, theirs = self.data, other.data
+        return bool(mine and theirs and (mine.startswith(theirs) or theirs.startswith(mine)))
+
 
 class Comparison:
     """Reads the copies of one stream. The blocks with a number in ``doubted`` are checked at any cost.
@@ -121,7 +126,7 @@ class Comparison:
                 content.readers.append(reader)
                 contents += () if content in contents else (content,)
         for content in contents:
-            self._enter(content)
+            self._enter(content, [each for each in contents if each is not content and each.number == content.number])
 
     def _content(self, reader: Reader, file: BlockFile, known: list[_Content]) -> _Content | None:
         same = [each for each in known if each.number == file.number]
@@ -141,12 +146,16 @@ class Comparison:
         reader.lose(None if found.is_absence or found.reason is Reason.CHANGING else found)
         return None
 
-    def _enter(self, content: _Content) -> None:
+    def _enter(self, content: _Content, others: list[_Content]) -> None:
+        """Check a block if that is needed. ``others`` are the different blocks of its number on other nodes."""
         readers, number = content.readers, content.number
         has_twin, checksums = len(readers) > 1, None
         # a block of other hosts travels only if no second host has the same
         if content.data is not None or not has_twin:
-            checksums = self._effort.checksums(content.size, has_twin=has_twin, is_suspect=number in self._doubted)
+            # compaction and writes change the size of a block, a flipped bit does not
+            is_suspect = number in self._doubted or (not has_twin and any(each.size == content.size for each in others))
+            is_growing = not self._effort.is_requested and any(map(content.begins_like, others))
+            checksums = self._effort.checksums(content.size, has_twin=has_twin or is_growing, is_suspect=is_suspect)
         for each in readers if checksums is None else ():
             each.unchecked += content.size
             each.is_unconfirmed |= not has_twin

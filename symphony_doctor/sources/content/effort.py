@@ -22,6 +22,9 @@ _IN_A_RUN: Final = 96 * 1024
 _SPARE: Final = 4 * 1024 * 1024
 """Bytes of identical blocks whose checksums `verify` computes in plain Python: about a second."""
 
+_ENOUGH: Final = 0.02
+"""The share of all bytes from which on the time of the others is estimated."""
+
 _WHO: Final = "stores"
 
 
@@ -102,7 +105,7 @@ class Effort:
 
     def _show(self, stream: str, now: float) -> None:
         total = max(self.total, self._done)
-        left = (now - self._began) * (total - self._done) / self._done if self._done else 0.0
+        left = (now - self._began) * (total - self._done) / self._done if self._done > total * _ENOUGH else 0.0
         estimate = f", about {left:.0f} s left" if left >= 1 else ""
         self._hide()
         self._shown = f"{size_words(self._done)} of {size_words(total)}{estimate}: {stream}"

@@ -118,9 +118,23 @@ def test_without_numpy_large_identical_blocks_are_only_compared(
 
 def test_a_diagnosis_without_time_for_checksums_still_compares(stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(effort, "_IN_A_RUN", 0)
-    found = stores.verify(WHOLE, with_flip(WHOLE, "2.blk", BODY_OF_7), how=None)
+    other_blocks = blocks(messages(range(1, 11)), first=5)
+    found = stores.verify(other_blocks, with_flip(WHOLE, "2.blk", BODY_OF_7), how=None)
     assert faulty(found) == {1: ("orders.7",)}
     assert found[1].damage
+
+
+def test_a_diagnosis_finds_a_flipped_checksum_at_any_cost(stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(effort, "_IN_A_RUN", 0)
+    found = stores.verify(WHOLE, with_flip(WHOLE, "1.blk", len(WHOLE["1.blk"]) - 1), WHOLE, how=None)
+    assert faulty(found) == {1: ("orders.5",)}
+
+
+def test_a_diagnosis_computes_no_checksum_of_a_block_that_only_grows(stores: Stores) -> None:
+    found = stores.verify(*(blocks(messages(range(1, last))) for last in (5, 6, 7)), how=None)
+    assert [(each.unchecked, each.unverified, each.is_faulty) for each in found] == [
+        (each.size, None, False) for each in found
+    ]
 
 
 @pytest.mark.parametrize("size", [200_000, 2_000_000])
