@@ -28,8 +28,7 @@ def recreate_mirror(cluster: Cluster, mirror: Stream) -> tuple[AnyStep, ...]:
     info = Nats(("stream", "info"), mirror.name)
     add = keeping_settings(nats("stream", "add", name=mirror.name, options=("--config", file)), mirror.config)
     # a version that would drop a setting must fail before the mirror is deleted
-    dry_run = Nats(("stream", "edit"), mirror.name, (add.options[-1], "--dry-run"), version=add.version)
-    guard = (dry_run,) if add.version else ()
+    guard: tuple[AnyStep, ...] = (replace(add, options=(add.options[-1], "--help")),) if add.version else ()
     backup: tuple[AnyStep, ...] = (
         (back_up_stream(cluster, key), *require_backups([key])) if mirror.config.is_file else ()
     )

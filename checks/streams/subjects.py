@@ -86,7 +86,7 @@ def _taken(subjects: Sequence[str], services: dict[str, list[tuple[str, Responde
         # a subscription that begins with a wildcard is that of a bridge or a monitor
         for token in services.keys() - {"*", ">"} if first in {"*", ">"} else (first,):
             found |= dict.fromkeys(each for each in services.get(token, ()) if overlap(subject, each[1].subject))
-    return sorted(found, key=lambda each: (each[1].subject, each[0], each[1].client))
+    return sorted(found, key=lambda each: (each[1].subject, each[0]))
 
 
 def _takes_requests(cluster: Cluster, stream: Stream, taken: Sequence[tuple[str, Responder]]) -> Finding:
@@ -104,9 +104,7 @@ def _takes_requests(cluster: Cluster, stream: Stream, taken: Sequence[tuple[str,
                 for node in nodes[:1]
             ),
             *(
-                EvidenceEntry(
-                    node, "CONNZ", "no service", f"client {each.client or 'without a name'} responds on {each.subject}"
-                )
+                EvidenceEntry(node, "CONNZ", "no service", f"a client responds on {each.subject}")
                 for node, each in taken[:_MOST_NAMED]
             ),
         ),

@@ -343,7 +343,7 @@ class Consumer(Struct, frozen=True, gc=False):
 
 
 class Responder(Struct, frozen=True, gc=False):
-    """A subscription on which a client responds to requests (CONNZ). ``client`` is the name of its connection.
+    """A subscription on which a client responds to requests (CONNZ).
 
     ``is_declared`` is true for a service of the NATS service API or of Symphony. Otherwise only the traffic of the
     connection indicates that it responds.
@@ -351,7 +351,6 @@ class Responder(Struct, frozen=True, gc=False):
 
     account: str
     subject: str
-    client: str
     is_declared: bool
 
 

@@ -25,6 +25,7 @@ from symphony_doctor.lab.cluster import Lab
 from tests.remedies.hosts import find_nats
 
 from .conftest import Doctor
+from .program import call
 
 pytestmark = pytest.mark.cluster
 
@@ -258,6 +259,7 @@ async def test_co005_fault_jobs_that_no_consumer_selects(alice: Tenant) -> None:
 
 @on_cluster
 async def test_co006_fault_a_client_resumes_on_a_stream_that_was_created_again(alice: Tenant) -> None:
+    """A start at the next sequence is in order."""
     if not await alice.level():
         pytest.skip("this server moves a start sequence back to the end of the stream")
     await alice.stream("ORDERS")
@@ -323,6 +325,16 @@ async def subscribed(lab: Lab, subject: str, queue: str, *, responds: bool) -> A
         yield
 
 
+def severities_in_a_bundle(tenant: Tenant) -> list[str]:
+    """Return the severities of JS027 in an anonymous bundle, whose subjects are pseudonyms."""
+    doctor, bundle = Doctor(tenant.lab), str(tenant.directory / "anonymous.tar.gz")
+    done = call("bundle", "collect", *doctor.arguments("both"), "--anonymize", "--timeout", "60s", "--output", bundle)
+    assert Path(bundle).exists(), done.stderr
+    _, report = doctor.run_with("--bundle", bundle, "--select", "JS027")
+    assert "PRICES" not in json.dumps(report)
+    return sorted(each["severity"] for each in report["findings"])
+
+
 @on_cluster
 async def test_js027_fault_a_stream_on_the_subjects_of_a_service(alice: Tenant) -> None:
     """A client that only watches the subjects of a stream is not a service."""
@@ -338,6 +350,7 @@ async def test_js027_fault_a_stream_on_the_subjects_of_a_service(alice: Tenant) 
                 await alice.client.publish(f"{name}.get.1", b"", reply=alice.client.new_inbox())
         audit, prices = await alice.findings("JS027 AUDIT", "JS027 PRICES")
         assert (audit["severity"], prices["severity"]) == ("error", "warning")
+        assert await asyncio.to_thread(severities_in_a_bundle, alice) == ["error", "warning"]
         before = await alice.config("STREAM.INFO.AUDIT")
         await alice.paste(audit, "turn off")
         assert await alice.config("STREAM.INFO.AUDIT") == before | {"no_ack": True}
@@ -348,6 +361,7 @@ async def test_js027_fault_a_stream_on_the_subjects_of_a_service(alice: Tenant) 
 
 @on_cluster
 async def test_js028_fault_the_subjects_of_a_stream_were_changed(alice: Tenant) -> None:
+    """A consumer and a source still filter the former subject."""
     config = {"name": "sale", "num_replicas": 3, "subjects": ["sales.eu.>", "sales.us.>"]}
     await alice.stream("sale", subjects=config["subjects"])
     for region in ("eu", "us"):
@@ -426,6 +440,7 @@ async def test_js029_fault_a_mirror_is_ahead_of_an_origin_that_was_created_again
 
 @on_cluster
 async def test_js029_fault_a_mirror_stops_at_a_message_that_is_too_large(alice: Tenant) -> None:
+    """It reports no error. With a higher limit it continues."""
     if not await alice.level():
         pytest.skip("this server skips the message")
     alice.shorten_waits()
@@ -473,6 +488,7 @@ async def test_js008_fault_mirrors_stop_when_they_get_replicas_under_load(alice:
 @pytest.mark.thorough
 @on_cluster
 async def test_js029_fault_the_origin_of_a_source_was_created_again(alice: Tenant) -> None:
+    """With a new filter, the source copies the new messages."""
     if await alice.level() > 4:
         pytest.skip("this server notices the new origin itself")
     alice.shorten_waits()

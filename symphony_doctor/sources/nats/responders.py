@@ -80,4 +80,4 @@ def _responders(client: _Client) -> Iterator[Responder]:
         # the last request may still be in progress
         is_responding = each.msgs > 0 and client.in_msgs >= max(1, 0.9 * (each.msgs - 1))
         if is_declared or (is_responding and (each.qgroup or not has_inbox)):
-            yield Responder(client.account or "$G", each.subject, client.name, is_declared)
+            yield Responder(client.account or "$G", each.subject, is_declared)

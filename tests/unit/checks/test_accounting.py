@@ -23,11 +23,13 @@ def test_a_bundle_without_positions_proves_nothing(code: str) -> None:
 
 
 def test_co005_absent() -> None:
+    """Each job of a work queue is waiting or in flight."""
     jobs = consumer("JOBS", Delivery(4), waiting=6, unacknowledged=4, acknowledged=0)
     assert silent("CO005", having(stream("JOBS", 1, 10, QUEUE), jobs))
 
 
 def test_co005_fault_given_up_jobs_fill_a_work_queue() -> None:
+    """Publishers are refused, so it is an error."""
     full = stream("JOBS", 1, 200, QUEUE | {"discard": "new", "max_msgs": 200})
     finding = only("CO005", having(full, consumer("JOBS", GAVE_UP)))
     assert (finding.title, finding.severity) == ("Consumer worker gave up 200 messages of stream JOBS", Severity.ERROR)
@@ -47,6 +49,7 @@ def test_co005_fault_given_up_jobs_fill_a_work_queue() -> None:
 def test_co005_fault_only_ways_that_deliver(
     config: dict[str, Any], policy: str, level: int, expected: list[str]
 ) -> None:
+    """The remedies depend on the retention, the deliver policy and the servers."""
     worker = consumer("JOBS", Delivery(200, 200, 3, ("JOBS.a",), policy))
     finding = only("CO005", having(stream("JOBS", 1, 200, config), worker, api_level=level))
     assert [" ".join(each.lines[-1].rpartition("&& ")[2].split()[1:5]) for each in finding.remedies] == expected
@@ -66,6 +69,7 @@ def test_co005_fault_messages_that_were_passed_stay_on_a_busy_stream() -> None:
 
 
 def test_co005_fault_a_work_queue_has_had_no_consumer_for_long() -> None:
+    """Its first job is more than ten minutes old."""
     finding = only("CO005", having(stream("JOBS", 1, 7, QUEUE, first_at=NOW - 700)))
     assert (finding.title, finding.nodes) == ("Stream JOBS has 7 messages that no consumer selects", ("node1",))
 
@@ -107,20 +111,25 @@ def busy_queue(first: int, acknowledged: int) -> Cluster:
     ],
 )
 def test_co005_near_miss(cluster: Cluster) -> None:
+    """The numbers differ for a moment, or the messages stay by design."""
     assert silent("CO005", cluster)
 
 
 def test_co006_absent() -> None:
+    """The consumer has delivered the last message."""
     assert silent("CO006", having(stream("LOG", 1, 7), consumer("LOG", Delivery(7))))
 
 
 def test_co006_fault_the_stream_lost_its_end() -> None:
+    """The remedy says that it repeats acknowledged messages."""
     finding = only("CO006", having(stream("LOG", 1, 7), consumer("LOG", Delivery(50, stream_end=7))))
     assert finding.title == "Consumer worker is ahead of stream LOG by 43 messages"
     assert "also gets the acknowledged messages again" in finding.remedies[0].title
 
 
 def test_co006_near_miss_the_consumer_was_read_after_its_stream() -> None:
+    """A later state of the stream has the delivered messages."""
+
     def at(last: int, end: int = 0) -> Cluster:
         return having(stream("LOG", 1, last), consumer("LOG", Delivery(last + 3, stream_end=end)))
 
@@ -129,6 +138,7 @@ def test_co006_near_miss_the_consumer_was_read_after_its_stream() -> None:
 
 
 def test_co007_absent() -> None:
+    """A full stream still has the next message of its consumer."""
     assert silent("CO007", healthy())
     assert silent("CO007", having(stream("LOG", 401, 500, {"max_msgs": 100}), consumer("LOG", Delivery(400))))
 
@@ -142,12 +152,14 @@ def test_co007_absent() -> None:
     ],
 )
 def test_co007_fault_each_limit(config: dict[str, Any], command: str) -> None:
+    """The finding has the number of lost messages, and its remedy doubles the limit."""
     finding = only("CO007", having(stream("LOG", 401, 500, config), consumer("LOG", Delivery(20), waiting=100)))
     assert finding.title == "Stream LOG removed 380 messages before consumer worker delivered them"
     assert finding.remedies[0].lines == (f"nats stream edit LOG {command} -f",)
 
 
 def test_co007_fault_a_mirror_still_has_them() -> None:
+    """A remedy names the mirror. With a filter, the number is an upper bound."""
     log, copy = stream("LOG", 401, 500, {"max_msgs": 100}), stream("COPY", 1, 500, {"mirror": {"name": "LOG"}})
     finding = only("CO007", having(log, copy, consumer("LOG", Delivery(20, filters=("LOG.a",)), waiting=50)))
     assert "removed up to 380 messages" in finding.title
@@ -166,16 +178,19 @@ def test_co007_fault_a_mirror_still_has_them() -> None:
     ids=["a viewer", "other subjects were removed", "values were replaced", "it refuses", "deleted by a client"],
 )
 def test_co007_near_miss(config: dict[str, Any], state: dict[str, Any]) -> None:
+    """The client did not need the messages, or no limit removed them."""
     worker = consumer("LOG", **{"delivery": Delivery(20), "waiting": 100} | state)
     assert silent("CO007", having(stream("LOG", 401, 500, config), worker))
 
 
 def test_co007_fault_an_interest_stream_without_a_consumer() -> None:
+    """A client has published a second ago."""
     finding = only("CO007", having(stream("EVENTS", 41, 40, INTEREST, last_at=NOW - 1)))
     assert finding.title == "Stream EVENTS discards all new messages, because it has no consumer"
 
 
 def test_co007_near_miss_an_interest_stream_that_is_read_or_idle() -> None:
+    """Nothing is published, or a consumer or a source gets it."""
     written = stream("EVENTS", 41, 40, INTEREST, last_at=NOW - 1)
     assert silent("CO007", having(stream("EVENTS", 41, 40, INTEREST)))
     assert silent("CO007", having(written, consumer("EVENTS", Delivery(40))))

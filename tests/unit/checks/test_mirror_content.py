@@ -30,6 +30,7 @@ def bucket(origin: dict[str, Any], mirror: dict[str, Any]) -> Cluster:
 
 
 def test_js029_absent() -> None:
+    """The mirror has the messages and sequences of its origin."""
     assert silent("JS029", healthy())
     assert silent("JS029", pair((1, 9), (1, 9)))
 
@@ -44,6 +45,7 @@ def test_js029_absent() -> None:
     ids=["as the kv command made it", "a setting that it would reset", "metadata that it would replace"],
 )
 def test_js029_fault_expired_keys(mirror: dict[str, Any], command: str) -> None:
+    """The command that sets the TTL keeps the other settings of the mirror."""
     finding = only("JS029", bucket({"max_age": 8 * SECOND}, mirror))
     assert finding.detail == "They expired there after 8 s. Reads of KV_a can return them too."
     assert finding.remedies[0].lines[-1] == command
@@ -57,6 +59,7 @@ def test_js029_fault_a_purge_while_clients_write() -> None:
 
 
 def test_js029_fault_a_mirror_on_disk_is_saved_before_it_is_deleted() -> None:
+    """It denies a purge, so it must be created again."""
     (remedy,) = only("JS029", pair((51, 100), (1, 100), MIRROR | {"deny_purge": True})).remedies
     script = "\n".join(remedy.lines)
     assert 0 <= script.index("stream backup") < script.index("grep -q") < script.index("stream rm")
@@ -80,6 +83,7 @@ def test_js029_fault_a_mirror_on_disk_is_saved_before_it_is_deleted() -> None:
     ],
 )
 def test_js029_fault_it_has_not_all_messages(cluster: Cluster, words: str) -> None:
+    """It has gaps, is ahead, or stores nothing new although it is connected."""
     assert only("JS029", cluster).title.endswith(words)
     assert only("JS029", sampled(cluster, cluster)).title.endswith(words)
 
@@ -91,6 +95,7 @@ def test_js029_fault_a_message_is_too_large_for_the_mirror() -> None:
 
 
 def test_js008_fault_a_mirror_without_contact_reports_no_lag() -> None:
+    """The number of missing messages comes from the origin."""
     finding = only("JS008", pair((1, 900), (1, 5), upstreams=(UpstreamState("LOG", 0, 70.0, None),)))
     assert finding.detail.endswith("It is behind by 895 messages.")
     assert finding.remedies[0].lines == ("nats stream cluster step-down COPY -f",)
@@ -121,4 +126,5 @@ NEAR_MISSES = {
 
 @pytest.mark.parametrize("name", NEAR_MISSES)
 def test_js029_near_miss(name: str) -> None:
+    """The difference is in transit, or follows from the configuration."""
     assert silent("JS029", NEAR_MISSES[name])

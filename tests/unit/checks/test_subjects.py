@@ -16,7 +16,7 @@ from symphony_doctor.testing import SYMPHONY, USER, changed, healthy
 from .judging import jetstream_of, only, silent, skipped
 from .message_flows import consumer, having, stream
 
-PRICES = Responder(USER, "shop.prices.*", "pricing", is_declared=True)
+PRICES = Responder(USER, "shop.prices.*", is_declared=True)
 
 
 def test_overlap_and_covers_agree_with_all_short_subjects() -> None:
@@ -34,17 +34,20 @@ def test_overlap_and_covers_agree_with_all_short_subjects() -> None:
 
 
 def test_js027_absent() -> None:
+    """The stream and the service have different subjects."""
     assert silent("JS027", having(stream("ORDERS", 1, 5), PRICES))
 
 
 @pytest.mark.parametrize("subject", ["shop.>", "*.prices.eu"])
 def test_js027_fault_a_stream_on_the_subject_of_a_service(subject: str) -> None:
+    """A wildcard of the stream includes the subject of the service."""
     finding = only("JS027", having(stream("AUDIT", 1, 5, {"subjects": [subject]}), PRICES))
     assert finding.title == "Stream AUDIT acknowledges requests to the service on shop.prices.*"
     assert (finding.severity, finding.remedies[0].lines) == (Severity.ERROR, ("nats stream edit AUDIT --no-ack -f",))
 
 
 def test_js027_fault_the_services_of_symphony_are_in_another_account() -> None:
+    """No client of the stream's account subscribes to them."""
     assert "cirata.services.>" in only("JS027", having(stream("AUDIT", 1, 5, {"subjects": ["cirata.>"]}))).title
 
 
@@ -59,10 +62,13 @@ def test_js027_fault_the_services_of_symphony_are_in_another_account() -> None:
     ids=["it only records", "another account", "one token less", "a bridge"],
 )
 def test_js027_near_miss(config: dict[str, Any], service: Responder) -> None:
+    """The stream does not acknowledge, or does not get the requests."""
     assert silent("JS027", having(stream("AUDIT", 1, 5, config), service))
 
 
 def test_js027_unknown_clients_matter_only_if_a_stream_could_take_requests() -> None:
+    """With buckets alone, the check passes."""
+
     def unknown(cluster: Cluster) -> Cluster:
         found = replace(jetstream_of(cluster, "node2"), responders=Missing.of(Reason.REQUEST_TIMED_OUT, "CONNZ"))
         return changed(cluster, "node2", jetstream=Seen(found, "JSZ"))
@@ -77,6 +83,7 @@ def filtering(config: dict[str, Any], *filters: str, waiting: int = 0) -> Cluste
 
 
 def test_js028_absent() -> None:
+    """The filter selects a part of the stream's subjects."""
     assert silent("JS028", filtering({}, "sale.*.paid"))
 
 
@@ -91,6 +98,7 @@ def test_js028_absent() -> None:
     ids=["a typing error", "one of two", "a mirror has the subjects of its origin", "transformed subjects"],
 )
 def test_js028_fault_the_filter_of_a_consumer(cluster: Cluster, unmatched: str) -> None:
+    """The finding names only the filter that matches nothing."""
     assert only("JS028", cluster).title == f"Consumer worker filters {unmatched}, which stream sale does not store"
 
 
@@ -102,6 +110,7 @@ def test_js028_fault_the_filter_of_a_consumer(cluster: Cluster, unmatched: str) 
     ],
 )
 def test_js028_fault_the_filter_of_a_mirror_or_source(config: dict[str, Any]) -> None:
+    """The filter is compared with the subjects of the origin."""
     assert only("JS028", filtering(config)).title == "Stream sale copies US.>, which its origin EU does not store"
 
 
@@ -120,11 +129,13 @@ def test_js028_fault_the_filter_of_a_mirror_or_source(config: dict[str, Any]) ->
     ids=["older messages", "sources", "mirror", "its transform", "another domain", "partitions", "split", "a circle"],
 )
 def test_js028_near_miss(cluster: Cluster) -> None:
+    """The stream can have other subjects than those in its configuration."""
     assert silent("JS028", cluster)
 
 
 @pytest.mark.parametrize("subject", ["sale", "sales", "presale", "sale_eu"])
 def test_js028_near_miss_pseudonyms_keep_filters_and_subjects_alike(subject: str) -> None:
+    """The name of the stream is a part of its subject."""
     cluster = filtering({"subjects": [f"{subject}.>"]}, f"{subject}.paid")
     anonymous = Pseudonyms(bytes(32), cluster).of(cluster)
     assert "sale" not in {each.name for each in anonymous.streams}
