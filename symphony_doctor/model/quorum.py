@@ -87,7 +87,7 @@ def _with_remote(cluster: Cluster, quorum: Quorum, view: MetaView, *, is_leader:
 
 
 def _active(view: MetaView, *, is_leader: bool) -> frozenset[str]:
-    """Return the ids of the peers that take part in a meta group. Only the leader reports their last response."""
+    """Return the ids of the active peers of a meta group. Only the leader reports their last response."""
     return frozenset(
         each.peer or peer_id(each.name)
         for each in view.replicas
