@@ -16,7 +16,9 @@ from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge
 
 from .judging import jetstream_of, only, silent, skipped
+from .test_config_not_loaded import digests
 from .test_drift import edit_json
+from .test_kubernetes import POD
 from .test_route_connections import serving
 from .trees import Tree
 
@@ -172,6 +174,12 @@ def test_js034_near_miss_a_large_busy_cluster() -> None:
 )
 def test_js034(cluster: Cluster, title: str) -> None:
     assert only("JS034", cluster).title == title
+
+
+def test_a_pod_that_terminates_needs_no_restart_for_a_changed_file() -> None:
+    cluster = digests("sha256:1", "sha256:2", written_after=60)
+    assert only("CF011", changed(cluster, "node2", pod=Seen(POD, "pod"))).nodes == ("node2",)
+    assert silent("CF011", changed(cluster, "node2", pod=Seen(replace(POD, is_terminating=True), "pod")))
 
 
 @pytest.mark.parametrize("code", ["CF003", "CF005", "CF008", "CF009"])
