@@ -13,7 +13,7 @@ from pathlib import Path
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.content import verification
 from tests.damage import stores
-from tests.damage.trials import MISSED, WRONG_NODE, findings, trials
+from tests.damage.trials import MISSED, WRONG_NODE, findings, trials, without_findings
 from tests.integration.servers import NEWEST, server_of
 
 
@@ -69,6 +69,7 @@ def main() -> int:
         finally:
             asyncio.run(lab.stop())
         alarms += _intact(lab, "stopped", "--offline")
+        live = without_findings(lab, live)
         # nothing writes to stopped stores
         verification._PAUSE = 0.0
         together = trials(lab, live, chance, given.changes)

@@ -11,7 +11,7 @@ from typing import Any
 
 from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums
 from symphony_doctor.lab.cluster import Lab
-from tests.damage.stores import STREAMS, blocks_of, changed, flipped
+from tests.damage.stores import blocks_of, changed, flipped
 from tests.integration.program import call
 
 FOUND, HARMLESS, MISSED, WRONG_NODE = "found", "not found, and no client can notice it", "MISSED", "WRONG NODE"
@@ -26,6 +26,11 @@ def findings(lab: Lab, *arguments: str, nodes: Collection[str] = ()) -> list[dic
     return found
 
 
+def without_findings(lab: Lab, live: Mapping[str, set[int]]) -> dict[str, set[int]]:
+    """Leave out the streams whose copies differ before any change: 2.10 can keep other revisions on a new replica."""
+    return {name: each for name, each in live.items() if not findings(lab, name, "--offline")}
+
+
 def trials(
     lab: Lab, live: Mapping[str, set[int]], chance: random.Random, count: int, *, is_alone: bool = False
 ) -> Counter[str]:
@@ -33,7 +38,7 @@ def trials(
     outcomes: Counter[str] = Counter()
     options = () if any(each.pid for each in lab.nodes) else ("--offline",)
     for at in range(count):
-        node, stream = chance.choice(lab.nodes).name, chance.choice(list(STREAMS))
+        node, stream = chance.choice(lab.nodes).name, chance.choice(list(live))
         path = chance.choice(blocks_of(lab, node, stream))
         before = path.read_bytes()
         place = _place(chance, before, path, stream)

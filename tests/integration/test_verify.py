@@ -17,7 +17,7 @@ from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from tests.damage import stores
 from tests.damage.stores import blocks_of, changed, flipped, folder_of
-from tests.damage.trials import FOUND, HARMLESS, findings, trials
+from tests.damage.trials import FOUND, HARMLESS, findings, trials, without_findings
 
 from .program import PROGRAM, Done, doctor
 from .servers import MIDDLE, OLDEST, server_of
@@ -276,8 +276,8 @@ def test_an_encrypted_store_is_not_verified(start: Callable[..., Lab]) -> None:
 def test_older_servers(start: Callable[..., Lab], version: str) -> None:
     lab = start(server=server_of(version))
     asyncio.run(stores.fill(lab, chance()))
-    assert findings(lab) == []
     live = asyncio.run(stores.messages(lab))
     asyncio.run(lab.stop())
-    assert findings(lab, "--offline") == []
-    assert trials(lab, live, chance(), 40).keys() <= {FOUND, HARMLESS}
+    equal = without_findings(lab, live)
+    assert live.keys() - equal.keys() <= ({"LATEST"} if version == OLDEST else set())
+    assert trials(lab, equal, chance(), 40).keys() <= {FOUND, HARMLESS}
