@@ -53,7 +53,8 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
     have missed a deletion. Those messages then come back with the repair. In an interest or work queue stream, the
-    majority decides. There a restarted server can keep acknowledged messages for 5 minutes, which is not reported.
+    finding names the copies that keep acknowledged messages, and otherwise the minority. There a restarted server can
+    keep acknowledged messages for 5 minutes, which is not reported.
 
     By hand: let a node with all messages lead. Stop the other node, move its copy and its Raft logs aside, and start
     it. Reapplying the configuration or restarting the node does not help. If each copy has messages of its own, decide

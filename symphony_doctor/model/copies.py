@@ -129,7 +129,8 @@ class Copies:
                 else:
                     if comparison.may_have_own(own, other):
                         conflicts.append(Conflict(stream, discarded, own, other))
-                    gaining.update((discarded,) if comparison.has_own(other, own) else ())
+                    is_stale = comparison.is_consumed and self._may_be_consumed(stream, own, other)
+                    gaining.update((discarded,) if is_stale or comparison.has_own(other, own) else ())
                     is_known &= not comparison.is_undecided(own, other)
             unknown += () if is_known else (stream,)
         return Cost(tuple(conflicts), tuple(unknown), all(each.node in gaining for each in conflicts))
@@ -235,11 +236,43 @@ class Copies:
             # more messages are no sign of a better copy if acknowledgements remove them
             equal = ([other for other in voters if not comparison.differs(each, other)] for each in voters)
             kept = max((kept, *equal), key=len)
+            shortest = max(voters, key=lambda each: each.removed, default=leader)
+            if any(self._may_be_consumed(stream, each, shortest) for each in kept):
+                kept = [each for each in voters if not comparison.differs(shortest, each)]
         odd = tuple(each for each in voters if each not in kept)
         if not odd:
             return None
         is_contested = any(comparison.may_have_own(each, kept[0]) for each in odd)
         return Vote(stream, tuple(kept), odd, name, is_contested)
+
+    def _may_be_consumed(self, stream: Stream, fuller: Copy, other: Copy) -> bool:
+        """Tell whether ``fuller`` differs only by old messages that were acknowledged.
+
+        That is not a proof: a consumer also moves past messages that its server has lost.
+        """
+        if not fuller.messages or other.first <= fuller.first or other.gaps > fuller.gaps:
+            return False
+        floor = self._ack_floors.get((stream.account, stream.name))
+        if floor is None and stream.state is not None and (stream.account, stream.name) in self._origins:
+            # servers do not report the consumer of a mirror or a source
+            floor = stream.state.first_sequence - 1
+        return floor is not None and other.first - 1 <= floor
+
+    @cached_property
+    def _ack_floors(self) -> Mapping[tuple[str, str], int]:
+        """The sequence up to which all consumers have acknowledged, by account and name of their stream."""
+        floors: dict[tuple[str, str], int] = {}
+        for node in self._cluster.nodes:
+            for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
+                key = each.account, each.stream
+                floors[key] = min(each.acknowledged, floors.get(key, each.acknowledged))
+        return floors
+
+    @cached_property
+    def _origins(self) -> frozenset[tuple[str, str]]:
+        """The streams that a mirror or a source of their account reads."""
+        states = (each.state for each in self._cluster.streams if each.state is not None)
+        return frozenset((state.account, each.name) for state in states for each in state.upstreams)
 
     def _has_leftovers(self, copy: Copy, voters: Iterable[Copy], comparison: Comparison) -> bool:
         """Tell whether a copy alone has more messages because they were acknowledged while its server was down."""

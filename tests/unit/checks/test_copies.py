@@ -14,7 +14,7 @@ from symphony_doctor.engine.lasting import unconfirmed
 from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.evidence import Missing, State
-from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.server import Health
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
 
@@ -218,17 +218,20 @@ def asks_again(copies: tuple[Numbers, ...], ago: float = 0.1, **settings: str) -
 def test_js016_fault_one_sample_raises_a_doubt_and_the_second_confirms_it(
     before: tuple[Numbers, ...], now: tuple[Numbers, ...], settings: dict[str, str]
 ) -> None:
+    """The first sample alone is no finding."""
     assert asks_again(before, **settings)
     assert only("JS016", written(before, now, **settings)).nodes == ("node3",)
 
 
 def test_js016_fault_copies_of_8_5_and_5_messages_just_after_the_last_one() -> None:
+    """The stream need not be idle for long."""
     copies = ((8, 1, 8), (5, 1, 5), (5, 1, 5))
     assert asks_again(copies, ago=3)
     assert found("JS016", written(copies, copies))
 
 
 def test_js016_fault_a_current_replica_stores_nothing_while_clients_write() -> None:
+    """Its last sequence stays behind the earlier sample of the others."""
     cluster = written(((90, 1, 90), (90, 1, 90), (70, 1, 70)), ((99, 1, 99), (99, 1, 99), (70, 1, 70)))
     assert only("JS016", cluster).nodes == ("node3",)
 
@@ -239,6 +242,8 @@ def test_js016_fault_copies_differ_only_in_their_first_sequence() -> None:
 
 
 def test_js016_fault_the_leader_reports_a_busy_replica_as_not_current() -> None:
+    """The replica has stored all messages of the earlier sample, so it has a vote."""
+
     def lagging(_: str, state: StreamState) -> StreamState:
         return replace(state, replicas=tuple(replace(each, current=False, lag=2) for each in state.replicas))
 
@@ -247,6 +252,7 @@ def test_js016_fault_the_leader_reports_a_busy_replica_as_not_current() -> None:
 
 
 def test_js016_fault_the_server_of_the_short_copy_is_unhealthy_for_another_reason() -> None:
+    """Its copy counts against itself, but not against the others."""
     copies = (WHOLE, WHOLE, SHORT)
     unhealthy = Seen(Health(ok=False, problems=("JetStream consumer 'A > B > C' is not current",)), "HEALTHZ")
     assert only("JS016", changed(written(copies, copies), "node3", health=unhealthy)).nodes == ("node3",)
@@ -293,6 +299,7 @@ def test_an_ordinary_busy_stream_needs_no_second_sample(copies: tuple[Numbers, .
 def test_js016_near_miss_a_difference_in_both_samples_that_will_pass(
     before: tuple[Numbers, ...], now: tuple[Numbers, ...], settings: dict[str, str]
 ) -> None:
+    """Expiry, acknowledgements and purges reach the replicas at different times."""
     assert silent("JS016", written(before, now, **settings))
 
 
@@ -304,6 +311,18 @@ def test_js016_near_miss_a_restarted_server_keeps_acknowledged_messages(uptime: 
     server = replace(cluster.nodes[0].server.get(), started_at=NOW - uptime)
     findings = judge("JS016", changed(cluster, "node1", server=Seen(server, "VARZ"))).findings
     assert [(each.nodes, bool(each.decision)) for each in findings] == ([] if uptime == 60 else [(("node1",), True)])
+
+
+@pytest.mark.parametrize(("acknowledged", "named"), [(200, {"node2", "node3"}), (0, {"node1"})])
+def test_js016_fault_only_the_leader_of_a_work_queue_has_removed_the_jobs(acknowledged: int, named: set[str]) -> None:
+    """If they were acknowledged, a rebuild of the leader would bring them back. If not, it has lost them."""
+    copies = ((0, 201, 200), (200, 1, 200), (200, 1, 200))
+    cluster = written(copies, copies, retention='"workqueue"')
+    worker = Consumer(SYMPHONY, FIRST, "worker", "node1", 0, 0, 1000, acknowledged, True, False, NOW)  # noqa: FBT003
+    reported = replace(cluster.nodes[0].jetstream.get(), consumers=(worker,))
+    remedies = shown(changed(cluster, "node1", jetstream=Seen(reported, "JSZ")))
+    assert remedies.keys() == named
+    assert {each.title.startswith("First decide") for each in remedies.values()} == {bool(acknowledged)}
 
 
 KEY = ((SYMPHONY, FIRST),)
