@@ -100,6 +100,8 @@ SAME: Mapping[str, str] = {
     "AC008 _push_alone": "AC005 _push_alone",
     "AC008 _set_aside": "AC005 _set_aside",
     "JS002 resubmit": "JS003 resubmit",
+    "JS025 fetch_again": "JS016 fetch_again",
+    "JS026 fetch_again": "JS016 fetch_again",
     "AC010 edit": "CF010 edit",
     "CF011 edit": "CF010 edit",
     "CF013 edit": "CF010 edit",
@@ -161,6 +163,12 @@ ELSEWHERE: Mapping[str, str] = {
     "QU001 form_again": "tests/integration/test_first_start.py",
     "JS016 _lead": "tests/integration/test_copies.py",
     "JS016 refill": "tests/integration/test_copies.py",
+    # the same functions as for JS016, with which these are followed
+    **{
+        f"{code} {name}": "tests/integration/test_copies.py"
+        for code in ("JS025", "JS026")
+        for name in ("_lead", "refill")
+    },
     "DL001 keep_one": "tests/integration/test_copies.py",
     "DL007 rejoin": "tests/integration/test_copies.py",
     "JS003 refill": "tests/integration/test_replica_content.py",
