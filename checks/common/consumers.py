@@ -97,3 +97,21 @@ def deliveries(cluster: Cluster) -> Iterator[Reader]:
         stream = cluster.stream(each.account, each.stream)
         if each.delivery is not None and stream is not None and (state := led_state(stream)) is not None:
             yield Reader(node, each, each.delivery, stream, state)
+
+
+def earlier_deliveries(cluster: Cluster) -> dict[tuple[str, str, str], Delivery]:
+    """Return the position of each consumer in the earlier sample."""
+    every = led_consumers(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    return {consumer_key(each): each.delivery for _, each in every if each.delivery is not None}
+
+
+def progress(now: Delivery | None, before: Delivery | None) -> tuple[int, int]:
+    """Return a consumer's deliveries and the stream sequences that it passed, since an earlier position or its start.
+
+    Both are equal if it delivers each message once. Both are 0 if they are unknown, or if it was reset meanwhile.
+    """
+    before = before or Delivery(0, count=0)
+    if now is None or now.count is None or before.count is None:
+        return 0, 0
+    delivered, passed = now.count - before.count, now.sequence - before.sequence
+    return (delivered, passed) if min(delivered, passed) >= 0 else (0, 0)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
+    Delivery,
     EvidenceEntry,
     Finding,
     Gap,
@@ -33,6 +34,8 @@ from ..common.consumers import (
     consumer_subject,
     deliveries,
     delivery_gaps,
+    earlier_deliveries,
+    progress,
     reported_consumers,
 )
 from ..common.ongoing_complaints import duration
@@ -57,6 +60,9 @@ _CAUSES = (*UNUSABLE, *AT_RISK)
 
 _QUIET = 2.0
 """Seconds without a change after which the responses of several servers describe the same state."""
+
+_ACTIVE = 5.0
+"""Seconds since its last delivery within which a consumer counts as working."""
 
 _LEAST_EXPECTED = 10
 """Removed messages that a consumer with a filter probably selected, from which on it is reported."""
@@ -312,8 +318,9 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
 
     How it is seen: the stream's first sequence is beyond the next one of a durable consumer, and the stream has
     max_age or is full (JSZ). A consumer with a filter is reported if its share of the remaining messages suggests a
-    loss. Streams that replace older values of a subject, such as buckets, are not reported. The evidence is gone when
-    the consumer delivers its next message. An interest stream is reported if it got a message within recent_seconds.
+    loss. A slow consumer without a filter is reported if it passes more sequences than it delivers between two
+    samples. Streams that replace older values of a subject, such as buckets, are not reported. An interest stream is
+    reported if it got a message within recent_seconds.
 
     What else it could be: a client that needs only recent messages, or a consumer that is no longer used.
 
@@ -329,18 +336,37 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
             yield _discarding(cluster, stream, state)
     links = Links(cluster)
     mirrors: dict[tuple[str, str], list[Stream]] | None = None
+    earlier = earlier_deliveries(cluster)
     for each in deliveries(cluster):
         state = each.state
         removed = state.first_sequence - 1 - each.delivery.sequence
-        key = _removing_limit(state) if removed > 0 and each.consumer.is_durable else None
+        skipped = _skipped(cluster, each, earlier.get(consumer_key(each.consumer)))
+        key = _removing_limit(state) if max(removed, skipped) > 0 and each.consumer.is_durable else None
         if key is None:
             continue
         is_exact = selects_all(each.delivery.filters, links.subjects(each.stream))
+        # a filter passes sequences by design
+        skipped = skipped if is_exact else 0
         if not is_exact and removed * each.consumer.waiting < _LEAST_EXPECTED * max(1, state.messages):
             continue
         mirrors = _mirrors(links) if mirrors is None else mirrors
         copies = mirrors.get((each.stream.account, each.stream.name), ())
-        yield _removed(cluster, each, key, copies, is_exact=is_exact)
+        yield _removed(cluster, each, key, copies, skipped, is_exact=is_exact and not (skipped and not earlier))
+
+
+def _skipped(cluster: Cluster, reader: Reader, before: Delivery | None) -> int:
+    """Return the sequences that a consumer far behind has passed without a delivery, since the earlier sample.
+
+    With one sample, it counts from sequence 1, although the consumer may have begun later.
+    """
+    state = reader.state
+    is_behind = 2 * reader.consumer.waiting > state.messages
+    is_new = before is None and isinstance(cluster.earlier, Seen)
+    may_pass = state.deleted or reader.delivery.policy == "last_per_subject"
+    if not is_behind or is_new or may_pass or cluster.observed_at - reader.consumer.active_at > _ACTIVE:
+        return 0
+    delivered, passed = progress(reader.delivery, before)
+    return max(0, passed - delivered)
 
 
 def _discarding(cluster: Cluster, stream: Stream, state: StreamState) -> Finding:
@@ -379,22 +405,28 @@ def _mirrors(links: Links) -> dict[tuple[str, str], list[Stream]]:
     return found
 
 
-def _removed(cluster: Cluster, reader: Reader, key: str, mirrors: Sequence[Stream], *, is_exact: bool) -> Finding:
+def _removed(
+    cluster: Cluster, reader: Reader, key: str, mirrors: Sequence[Stream], skipped: int, *, is_exact: bool
+) -> Finding:
     consumer, stream = reader.consumer, reader.stream
     first, last = reader.delivery.sequence + 1, reader.state.first_sequence - 1
     value = int(limit(stream.config, key))
     shown = {"max_age": duration(value / NANOSECONDS), "max_bytes": size_words(value)}.get(key, f"{value:,}")
     login = f"Use credentials of account {account_words(cluster, stream.account)}"
     kept = [each for each in mirrors if each.state and each.state.messages and each.state.first_sequence <= last]
+    count, bound = max(0, last - first + 1) + skipped, "up to " if not is_exact else "at least " if skipped else ""
+    what = "keeps removing messages that are waiting" if skipped else f"removed the sequences {first} to {last}"
     return Finding(
-        title=f"Stream {stream.name} removed {'' if is_exact else 'up to '}{plural(last - first + 1, 'message')} "
-        f"before consumer {consumer.name} delivered {verb(last - first + 1, 'it', 'them')}",
-        detail=f"Its limit {key} of {shown} removed the sequences {first} to {last}, so the client has lost them. "
+        title=f"Stream {stream.name} removed {bound}{plural(count, 'message')} "
+        f"before consumer {consumer.name} delivered {verb(count, 'it', 'them')}",
+        detail=f"Its limit {key} of {shown} {what}, so the client has lost them. "
         f"{plural(consumer.waiting, 'message')} {verb(consumer.waiting, 'is', 'are')} still waiting.",
         subject=consumer_subject(consumer),
         nodes=(reader.node,),
         evidence=(
-            EvidenceEntry(reader.node, "JSZ", f"a first sequence of at most {first}", str(reader.state.first_sequence)),
+            EvidenceEntry(reader.node, "JSZ", "a delivery for each sequence", f"{skipped:,} passed without one")
+            if skipped
+            else EvidenceEntry(reader.node, "JSZ", f"a first sequence of at most {first}", str(last + 1)),
         ),
         remedies=(
             Remedy(

@@ -11,6 +11,8 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Missing,
+    Reason,
     Remedy,
     Same,
     Seen,
@@ -28,10 +30,13 @@ from ..common.consumers import (
     consumer_info,
     consumer_key,
     consumer_subject,
+    earlier_deliveries,
     led_consumers,
+    progress,
     reported_consumers,
 )
 from ..common.ongoing_complaints import duration
+from ..common.samples import seconds_between
 from ..common.wording import (
     DIVIDED,
     DOWN,
@@ -47,6 +52,9 @@ _STARTED = 60.0
 """Seconds in which clients come back to a server that was restarted."""
 
 _MOST_NAMED = 20
+
+_ACTIVE = 5.0
+"""Seconds since its last delivery within which a second sample can show what a consumer does."""
 
 
 @check(
@@ -269,34 +277,54 @@ def messages_redelivered(
     times, and other messages wait. After max_deliver attempts, the message is never processed.
 
     How it is seen: since the last acknowledged position, the consumer delivered at least least_repeated messages more
-    than the stream contains (JSZ), the last one within recent_seconds.
+    than the stream contains (JSZ), the last one within recent_seconds. Or between two samples it makes that many
+    repetitions, and at least as many as first deliveries. The client then acknowledges, but too late.
 
-    What else it could be: ack_wait is shorter than the client needs for one message.
+    What else it could be: a client that asks for a later delivery on purpose.
 
     By hand: read the first message that is not acknowledged, and the log of the client. Correct the client, or delete
-    the message if it is not needed.
+    the message if it is not needed. Raise ack_wait if it is shorter than the client needs for one message.
 
     Verify: `nats consumer info STREAM CONSUMER` shows no redelivered messages.
     """
     yield from consumer_gaps(cluster)
+    earlier = earlier_deliveries(cluster)
     for node, each in led_consumers(cluster):
-        if each.repeated < least_repeated or cluster.observed_at - each.active_at > recent_seconds:
-            continue
-        yield Finding(
-            title=f"Consumer {each.name} of stream {each.stream} repeated {plural(each.repeated, 'message')}",
-            detail=f"The client receives the same messages again and does not acknowledge them: "
-            f"{plural(each.unacknowledged, 'message')} after position {each.acknowledged}.",
-            subject=consumer_subject(each),
-            nodes=(node,),
-            evidence=(EvidenceEntry(node, "JSZ", "each message is delivered once", f"{each.repeated} repetitions"),),
-            remedies=(
-                Remedy(
-                    "Check the log of the client, and increase ack_wait if it needs more time for a message. Use "
-                    f"credentials of account {account_words(cluster, each.account)}",
-                    (consumer_info(each),),
-                ),
+        idle, before = cluster.observed_at - each.active_at, earlier.get(consumer_key(each))
+        delivered, passed = progress(each.delivery, before)
+        is_repeating = delivered - passed >= max(least_repeated, passed)
+        if each.repeated >= least_repeated and idle <= recent_seconds:
+            detail = (
+                "The client receives the same messages again and does not acknowledge them: "
+                f"{plural(each.unacknowledged, 'message')} after position {each.acknowledged}."
+            )
+            yield _repeats(cluster, node, each, each.repeated, detail)
+        elif is_repeating and before is not None:
+            detail = (
+                f"It made {delivered:,} deliveries for at most {plural(passed, 'new message')} in "
+                f"{seconds_between(cluster):.0f} s. The client refuses them, or acknowledges them after ack_wait."
+            )
+            yield _repeats(cluster, node, each, delivered - passed, detail)
+        elif is_repeating and idle <= _ACTIVE and isinstance(cluster.earlier, Missing):
+            # the counters run since its creation, and the client may be correct by now
+            yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"consumer {each.name} repeats its deliveries"))
+
+
+def _repeats(cluster: Cluster, node: str, consumer: Consumer, count: int, detail: str) -> Finding:
+    return Finding(
+        title=f"Consumer {consumer.name} of stream {consumer.stream} redelivered {plural(count, 'time')}",
+        detail=detail,
+        subject=consumer_subject(consumer),
+        nodes=(node,),
+        evidence=(EvidenceEntry(node, "JSZ", "each message is delivered once", f"{count} repetitions"),),
+        remedies=(
+            Remedy(
+                "Check the log of the client, and increase ack_wait if it needs more time for a message. Use "
+                f"credentials of account {account_words(cluster, consumer.account)}",
+                (consumer_info(consumer),),
             ),
-        )
+        ),
+    )
 
 
 def _position(consumer: Consumer) -> tuple[int, int, float]:

@@ -295,6 +295,7 @@ class Delivery(Struct, frozen=True, gc=False):
     that were delivered again and are not acknowledged, including those that used up ``max_deliver`` (0 for no limit).
     ``filters`` is empty if it selects all subjects. ``policy`` is its deliver policy, such as ``all`` or ``new``.
     ``stream_end`` is the last sequence of the stream in the same response, which is newer than the stream's state.
+    ``count`` is the number of all its deliveries, including repeated ones; ``None`` if unknown.
     """
 
     sequence: int
@@ -303,6 +304,7 @@ class Delivery(Struct, frozen=True, gc=False):
     filters: tuple[str, ...] = ()
     policy: str = "all"
     stream_end: int = 0
+    count: int | None = None
 
 
 class Consumer(Struct, frozen=True, gc=False):

@@ -10,8 +10,8 @@ import json
 import os
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -122,12 +122,12 @@ class Tenant:
 
         await control.until(other, within=WITHIN)
 
-    async def findings(self, *expected: str) -> list[Json]:
+    async def findings(self, *expected: str, codes: str = CODES) -> list[Json]:
         """Return the findings on this test's streams, once they are the expected ones: ``CODE SUBJECT``."""
         deadline = time.monotonic() + WITHIN
         while True:
             _, report = await asyncio.to_thread(
-                Doctor(self.lab).run, "nats", "--select", CODES, "--inventory", str(self.inventory)
+                Doctor(self.lab).run, "nats", "--select", codes, "--inventory", str(self.inventory)
             )
             own = {
                 f"{each['code']} {each['subject']['name']}": each
@@ -190,20 +190,25 @@ def on_cluster(test: Callable[[Tenant], Any]) -> Callable[[Lab, Path], None]:
 
 
 @asynccontextmanager
-async def writing(tenant: Tenant, subject: str) -> AsyncIterator[None]:
-    """Publish all the time."""
+async def repeating(step: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    """Take a step again and again, in the background."""
 
-    async def write() -> None:
+    async def repeat() -> None:
         while True:
-            await tenant.publish(subject, 1)
+            await step()
             await asyncio.sleep(0.02)
 
-    task = asyncio.create_task(write())
+    task = asyncio.create_task(repeat())
     try:
         yield
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
+
+
+def writing(tenant: Tenant, subject: str) -> AbstractAsyncContextManager[None]:
+    """Publish all the time."""
+    return repeating(lambda: tenant.publish(subject, 1))
 
 
 def offers(finding: Json, title: str) -> bool:
@@ -311,6 +316,39 @@ async def test_co007_fault_limits_overtake_a_consumer(alice: Tenant) -> None:
         assert await alice.config(f"STREAM.INFO.{name}") == before | {
             key: 2 * each for key, each in limits[name].items()
         }
+
+
+@on_cluster
+async def test_co007_fault_a_working_consumer_is_too_slow(alice: Tenant) -> None:
+    """It takes one message for five that are published. The consumer beside it takes them all."""
+    await alice.stream("BUS", max_msgs=10)
+    for name in ("slow", "fast"):
+        await alice.consumer("BUS", name)
+
+    async def step() -> None:
+        await alice.publish("BUS", 5)
+        await alice.work("BUS", "slow", 1)
+        await alice.work("BUS", "fast", 5)
+
+    async with repeating(step):
+        (found,) = await alice.findings("CO007 BUS > slow")
+    assert "max_msgs of 10" in found["detail"]
+
+
+@on_cluster
+async def test_co004_fault_each_message_needs_five_deliveries(alice: Tenant) -> None:
+    """The client acknowledges each message in the end, so the ack floor keeps up."""
+    await alice.stream("RETRIED")
+    await alice.consumer("RETRIED", "worker")
+
+    async def step() -> None:
+        await alice.publish("RETRIED", 1)
+        await alice.work("RETRIED", "worker", 4, b"-NAK")
+        await alice.work("RETRIED", "worker", 1)
+
+    async with repeating(step):
+        (found,) = await alice.findings("CO004 RETRIED > worker", codes="CO004")
+    assert "after ack_wait" in found["detail"]
 
 
 @asynccontextmanager

@@ -274,6 +274,7 @@ def _delivery(consumer: _ConsumerDetail, stream: _End) -> Delivery:
         filters=tuple(map(intern, filter(None, (config.filter_subject, *(config.filter_subjects or ()))))),
         policy=intern(config.deliver_policy),
         stream_end=counted(stream.last_seq),
+        count=counted(consumer.delivered.consumer_seq),
     )
 
 

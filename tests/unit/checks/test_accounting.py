@@ -158,6 +158,48 @@ def test_co007_fault_each_limit(config: dict[str, Any], command: str) -> None:
     assert finding.remedies[0].lines == (f"nats stream edit LOG {command} -f",)
 
 
+def overtaken(sequences: int, deliveries: int, filters: tuple[str, ...] = (), **state: Any) -> Cluster:
+    """Return two samples of a consumer near the start of a full stream, and its progress between them."""
+
+    def sample(sequence: int, count: int) -> Cluster:
+        log = stream("LOG", sequence - 4, sequence + 95, {"max_msgs": 100}, **state)
+        position = Delivery(sequence, filters=filters, count=count)
+        return having(log, consumer("LOG", position, waiting=95, active_at=NOW - 1))
+
+    return sampled(sample(1000, 300), sample(1000 + sequences, 300 + deliveries))
+
+
+def test_co007_fault_a_slow_consumer_is_dragged_along() -> None:
+    """It is never before the first message for long, but passes more sequences than it delivers."""
+    title = only("CO007", overtaken(200, 40)).title
+    assert title == "Stream LOG removed at least 160 messages before consumer worker delivered them"
+
+
+def test_co007_near_miss_passed_sequences_that_are_not_lost() -> None:
+    """The consumer began late and keeps pace, it has a filter, or the stream has gaps."""
+    assert silent("CO007", overtaken(40, 40))
+    assert silent("CO007", overtaken(200, 40, ("LOG.a",)))
+    assert silent("CO007", overtaken(200, 40, messages=98, stored_bytes=1))
+
+
+def test_co004_fault_acknowledgements_come_too_late() -> None:
+    """The ack floor keeps up, but each message is delivered ten times. One sample only raises the suspicion."""
+    assert "repeats its deliveries" in skipped("CO004", delivering(100, 1000))
+    finding = only("CO004", sampled(delivering(100, 1000), delivering(110, 1100)))
+    assert finding.title == "Consumer worker of stream JOBS redelivered 90 times"
+
+
+def test_co004_near_miss_repetitions_are_over_or_rare() -> None:
+    """The client was corrected, the consumer was reset, or it repeats one message in ten."""
+    assert silent("CO004", sampled(delivering(100, 1000), delivering(150, 1050)))
+    assert silent("CO004", sampled(delivering(100, 1000), delivering(20, 1040)))
+    assert silent("CO004", delivering(1000, 1100))
+
+
+def delivering(sequence: int, count: int) -> Cluster:
+    return having(stream("JOBS", 1, sequence), consumer("JOBS", Delivery(sequence, count=count), active_at=NOW - 1))
+
+
 def test_co007_fault_a_mirror_still_has_them() -> None:
     """A remedy names the mirror. With a filter, the number is an upper bound."""
     log, copy = stream("LOG", 401, 500, {"max_msgs": 100}), stream("COPY", 1, 500, {"mirror": {"name": "LOG"}})

@@ -168,7 +168,7 @@ REPEATING = replace(BILLING, unacknowledged=1, acknowledged=41, repeated=99, act
 
 def test_co004_says_where_the_client_fails() -> None:
     finding = only("CO004", having(REPEATING))
-    assert finding.title == "Consumer billing of stream ORDERS repeated 99 messages"
+    assert finding.title == "Consumer billing of stream ORDERS redelivered 99 times"
     assert finding.detail.endswith("1 message after position 41.")
 
 
