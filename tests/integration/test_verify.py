@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import random
 import shutil
+import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -213,7 +214,19 @@ def test_js025_near_miss_blocks_that_are_being_written(start: Callable[..., Lab]
     assert "a memory stream has no files" in " ".join(done.out.split())
 
 
-def test_fix_rebuilds_the_damaged_copy_of_a_leader_while_clients_write(start: Callable[..., Lab]) -> None:
+KILL_AT_START = """\
+doctor=$PPID
+while grep -qx 'sh\\|dash\\|bash' /proc/$doctor/comm; do doctor=$(awk '/^PPid/ { print $2 }' /proc/$doctor/status); done
+test "$1" = start && exec kill -9 $doctor
+"""
+"""The start of a service command. The doctor is its first ancestor that is not a shell."""
+
+
+@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=pytest.mark.thorough)], ids=["whole", "killed"])
+def test_fix_rebuilds_the_damaged_copy_of_a_leader_while_clients_write(
+    start: Callable[..., Lab], tmp_path: Path, *, is_killed: bool
+) -> None:
+    """The kill comes when the node is down and its copy is moved aside. A second `fix` then ends the repair."""
     lab = start()
     lab.state.detached = True  # nodes outlive the command that starts them
     lab.save()
@@ -232,7 +245,17 @@ def test_fix_rebuilds_the_damaged_copy_of_a_leader_while_clients_write(start: Ca
         assert found["nodes"] == [leader]
         command = ("fix", "--select", "JS025", "--restart", "--verify", "OBJ_files", *access)
         options = (*service, "--yes", "--journal", str(lab.root / "journal"), "--timeout", "30")
-        fixing, written = asyncio.create_task(asyncio.to_thread(doctor, *command, *options, within=400)), 2
+
+        def fix() -> Done:
+            if not is_killed:
+                return doctor(*command, *options, within=400)
+            script = tmp_path / "service"
+            script.write_text(f'{KILL_AT_START}exec {PROGRAM} lab "$@" --dir {lab.root}\n')
+            killing = ("--service", f"sh {script} {{action}} {{directory}}")
+            assert doctor(*command, *options, *killing, within=400).status == -signal.SIGKILL
+            return doctor("fix", "--restart", "--verify", "OBJ_files", *access, *options, within=400)
+
+        fixing, written = asyncio.create_task(asyncio.to_thread(fix)), 2
         async with lab.client(stores.ACCOUNT, next(each.name for each in lab.nodes if each.name != leader)) as client:
             while not fixing.done():
                 with contextlib.suppress(nats.errors.Error):
