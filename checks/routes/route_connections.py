@@ -128,11 +128,11 @@ def route_slow(
 
     How it is seen: ROUTEZ reports both for each connection. The round trip counts if all connections of the route are
     above most_round_trip seconds on both servers. The default is more than any distance causes; lower it for nodes in
-    one data centre. A backlog counts if two samples show most_pending_bytes, and the connection needs at least
-    most_wait_seconds to send it.
+    one data centre. A server measures it every 30 seconds, so it is information until a second measurement agrees:
+    use --samples 2 --interval 35s. A backlog counts if two samples show most_pending_bytes, and the connection needs at
+    least most_wait_seconds to send it.
 
-    What else it could be: a replica that copies a large stream over a slow link. A server measures the round trip
-    every 30 seconds, so the value can be that old.
+    What else it could be: a replica that copies a large stream over a slow link, or a short pause of the network.
 
     By hand: look for packet loss, a saturated link or traffic shaping between the two hosts. Also check that the
     receiving server has enough processor time.
@@ -140,18 +140,26 @@ def route_slow(
     Verify: `nats server report routes` shows short round trips.
     """
     yield from _gaps(cluster)
+    earlier = route_ends(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    before = {(end.node.name, end.route.remote_id): _round_trip(end.route) for pair in earlier for end in pair}
     for pair in route_ends(cluster):
         one, other = (end.node.name for end in pair)
         trips = {end.node.name: _round_trip(end.route) for end in pair}
         if min(trips.values()) > most_round_trip:
             expected = f"a round trip of at most {most_round_trip:g} s"
+            is_measured_twice = all(
+                most_round_trip < before.get((end.node.name, end.route.remote_id), 0.0) != trips[end.node.name]
+                for end in pair
+            )
             yield Finding(
                 title=f"The route between {one} and {other} has a round trip of {min(trips.values()) * 1000:,.0f} ms",
-                detail="Each write that needs both nodes takes at least this long.",
+                detail="Each write that needs both nodes takes at least this long."
+                + ("" if is_measured_twice else " It was measured once. Confirm it with --samples 2 --interval 35s."),
                 subject=Subject("route", f"{one} <-> {other}"),
                 nodes=(one, other),
                 evidence=tuple(EvidenceEntry(name, "ROUTEZ", expected, f"{trip:g} s") for name, trip in trips.items()),
                 remedies=(_check_network(cluster, one, other),),
+                severity=None if is_measured_twice else Severity.INFO,
             )
         for end, target in zip(pair, (other, one), strict=True):
             waiting = [

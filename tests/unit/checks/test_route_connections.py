@@ -83,6 +83,14 @@ def test_rt012_round_trip() -> None:
     assert finding.title == "The route between node1 and node2 has a round trip of 800 ms"
 
 
+@pytest.mark.parametrize(("before", "severity"), [(0.8, Severity.INFO), (0.9, Severity.WARNING)])
+def test_one_slow_measurement_is_no_warning(before: float, severity: Severity) -> None:
+    """After a short pause of the network, the servers report the same value for 30 seconds."""
+    earlier = Seen(between(pooled(), details=connections(before)), "earlier")
+    cluster = replace(between(pooled(), details=connections(0.8)), earlier=earlier)
+    assert (only("RT012", cluster).severity or Severity.WARNING) is severity
+
+
 def test_rt012_near_miss_a_busy_moment() -> None:
     """Some pings were late, or all of those that one server sent to another one that was paused."""
     assert silent("RT012", between(pooled(), details=connections(3.0, 2.0, 0.002, 4.0)))
