@@ -52,6 +52,7 @@ _STARTED = 60.0
 """Seconds in which clients come back to a server that was restarted."""
 
 _MOST_NAMED = 20
+_EPHEMERAL_FACTOR = 10
 
 _ACTIVE = 5.0
 """Seconds since its last delivery within which a second sample can show what a consumer does."""
@@ -225,7 +226,7 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
     start.
 
     How it is seen: more than `most` consumers of one stream for which no client waits, and that were idle for
-    idle_seconds.
+    idle_seconds. Ephemeral consumers, which the server removes, count from ten times as many.
 
     What else it could be: clients that are stopped temporarily.
 
@@ -240,7 +241,9 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
         if not each.has_client and node not in young and cluster.observed_at - each.active_at >= idle_seconds:
             found.setdefault((each.account, each.stream), []).append((node, each))
     for (account, stream), consumers in sorted(found.items()):
-        if len(consumers) <= most:
+        # each new leader restarts the timer that removes an ephemeral one; older bundles do not tell them apart
+        lasting = sum(each.is_durable or each.delivery is None for _, each in consumers)
+        if lasting <= most and len(consumers) <= _EPHEMERAL_FACTOR * most:
             continue
         yield Finding(
             title=f"Stream {stream} has {len(consumers):,} consumers that no client uses",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Consumer, Missing, Seen, State, peer_id
+from symphony_doctor.api import Cluster, Consumer, Delivery, Missing, Seen, State, peer_id
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge
 
@@ -146,6 +146,12 @@ def test_co003_fault_a_consumer_for_each_start_of_a_client() -> None:
 def test_co003_near_miss(cluster: Cluster) -> None:
     """A few, or consumers with clients."""
     assert silent("CO003", cluster)
+
+
+def test_co003_near_miss_ephemeral_consumers_during_restarts() -> None:
+    """Each listing of a bucket's keys leaves one for some minutes. Thousands are a leak."""
+    assert silent("CO003", idle(300, is_durable=False, delivery=Delivery(0)))
+    assert only("CO003", idle(1001, is_durable=False, delivery=Delivery(0)))
 
 
 def test_co003_absent_in_a_healthy_cluster() -> None:
