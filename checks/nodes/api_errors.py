@@ -95,7 +95,7 @@ def api_requests_refused(
             remedies=(
                 Remedy(
                     f"Show the next requests with their clients and errors, with credentials of account {name}",
-                    (show("sub", "--count", "10", "--raw", "$JS.EVENT.ADVISORY.API"),),
+                    (show("sub", "--count", "10", "--wait", "30s", "--raw", "$JS.EVENT.ADVISORY.API"),),
                 ),
             ),
             severity=Severity.INFO if bucket else None,

@@ -122,6 +122,7 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
         report("connections", "--sort", "in-msgs"),
         report("connections", "--state", "closed", "--host", "node1"),
         show("account", "info"),
+        show("sub", "--count", "10", "--wait", "1s", "--raw", "$JS.EVENT.ADVISORY.API"),
         show("stream", "ls", "-a", "--subject", "$KV.plain.>"),
         show("stream", "info", name="KV_own"),
         show("consumer", "report", name="led"),
