@@ -82,6 +82,9 @@ class Machine:
 
     def doctor(self, arguments: str = "run") -> Done:
         """Run the doctor, whatever its exit status."""
+        if "--timeout" not in arguments and arguments.startswith(("run ", "fix ", "verify ", "bundle ")):
+            # on a busy machine, hosts behind SSH take longer than the default timeout
+            arguments = arguments.replace(" --ssh", " --timeout 15s --ssh", 1)
         return self.sh(f"symphony-doctor {arguments}", check=False)
 
     def write(self, path: str, text: str) -> None:

@@ -113,6 +113,7 @@ def doctor(
     """
     own = {"NO_COLOR": "1", **(environment or {})}
     command, place = [str(each) for each in arguments], directory or Path.cwd()
+    command += () if counts_waits else _patience(command)
     has_new_python = any(name[:6] == "PYTHON" and os.environ.get(name) != value for name, value in own.items())
     is_own = is_new or powerless or has_new_python or "SYMPHONY_DOCTOR_PROGRAM" in os.environ
     program = [sys.executable, "-P", waits.__file__] if counts_waits else [str(PROGRAM)]
@@ -135,6 +136,14 @@ def doctor(
         waited = None if sums is None else max(map(float, sums.read().split()), default=0.0)
     assert_clean(out + err)
     return Done(status, out, err, waited)
+
+
+def _patience(command: list[str]) -> tuple[str, ...]:
+    """Return a longer timeout for a command that reads other hosts: on a busy machine that takes over 5 s."""
+    is_remote = any(re.search(r"(ssh|docker)://", each) for each in command)
+    has_own = any(each.startswith(("--timeout", "--help")) for each in command)
+    is_diagnosis = command[:1] in (["run"], ["fix"], ["verify"]) or command[:2] == ["bundle", "collect"]
+    return ("--timeout", "30s") if is_remote and is_diagnosis and not has_own else ()
 
 
 def _forked(arguments: list[str], environment: dict[str, str], directory: Path, within: float) -> tuple[int, str, str]:

@@ -340,7 +340,8 @@ def test_colour_on_a_terminal(environment: dict[str, str], colours: bool, broken
         | {"TERM": "xterm-256color", **environment},
     )
     assert b"CF008" in done.stdout
-    assert (b"\x1b[" in done.stdout) is colours
+    # a slow run also moves the cursor, to erase its progress
+    assert bool(re.search(rb"\x1b\[(\d+;)*[39]\d(;\d+)*m", done.stdout)) is colours
 
 
 def test_ascii_output(broken: Path) -> None:

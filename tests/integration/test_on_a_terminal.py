@@ -128,7 +128,8 @@ def test_who_ignores_interrupts_still_does() -> None:
         with on_terminal("/bin/sh", "-c", script, PROGRAM, size=(200, 24)) as terminal:
             terminal.wait(lambda: shows(terminal.lines, "connecting"))
             terminal.press(b"\x03")
-            terminal.wait(lambda: shows(terminal.lines, "^C"))
+            # not on the screen: the next frame of the progress display erases it
+            terminal.wait(lambda: "^C" in terminal.text)
             answer.set()
             status = terminal.end()
 
