@@ -44,7 +44,10 @@ def verdict(done: Done) -> dict[str, Any]:
     return {
         "status": done.status,
         "findings": sorted((each["code"], each["title"], each["nodes"]) for each in done.report["findings"]),
-        "checks": [(each["code"], each["status"]) for each in done.report["checks"]],
+        # Docker has neither disruption budgets nor Services, so only containers skip these two checks
+        "checks": [
+            (each["code"], each["status"]) for each in done.report["checks"] if each["code"] not in {"K8004", "K8006"}
+        ],
         "coverage": done.report["summary"]["coverage"],
     }
 
