@@ -33,6 +33,9 @@ UNUSABLE = (
 )
 """Clients that cannot reach a stream use no consumer."""
 
+_ACTIVE = 5.0
+"""Seconds since its last delivery within which a consumer counts as active."""
+
 
 class Reader(Struct, frozen=True):
     """A consumer with the node that leads it, and its stream with the state that the stream's leader reports."""
@@ -65,6 +68,11 @@ def reported_consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
     for node in cluster.nodes:
         for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
             yield node.name, each
+
+
+def is_active(cluster: Cluster, consumer: Consumer) -> bool:
+    """Tell whether a consumer is delivering messages, so that a second sample can show its progress."""
+    return cluster.observed_at - consumer.active_at <= _ACTIVE
 
 
 def consumer_key(consumer: Consumer) -> tuple[str, str, str]:

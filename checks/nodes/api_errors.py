@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     known,
 )
 
+from ..common.retention import setting
 from ..common.samples import seconds_between
 from ..common.wording import DIVIDED, LESS_REDUNDANT, account_words
 from ..remedies.commands import show
@@ -118,6 +119,6 @@ def _indirect_bucket(cluster: Cluster, account: str) -> str:
     """Return a bucket of an account that clients read through the API; empty if it has none."""
     for stream in cluster.streams:
         is_bucket = stream.account == account and stream.name.startswith(("KV_", "OBJ_"))
-        if is_bucket and dict(stream.config.settings).get("allow_direct") != "true":
+        if is_bucket and setting(stream.config, "allow_direct") != "true":
             return stream.name
     return ""

@@ -35,6 +35,7 @@ from ..common.consumers import (
     deliveries,
     delivery_gaps,
     earlier_deliveries,
+    is_active,
     progress,
     reported_consumers,
 )
@@ -60,9 +61,6 @@ _CAUSES = (*UNUSABLE, *AT_RISK)
 
 _QUIET = 2.0
 """Seconds without a change after which the responses of several servers describe the same state."""
-
-_ACTIVE = 5.0
-"""Seconds since its last delivery within which a consumer counts as working."""
 
 _LEAST_EXPECTED = 10
 """Removed messages that a consumer with a filter probably selected, from which on it is reported."""
@@ -363,7 +361,7 @@ def _skipped(cluster: Cluster, reader: Reader, before: Delivery | None) -> int:
     is_behind = 2 * reader.consumer.waiting > state.messages
     is_new = before is None and isinstance(cluster.earlier, Seen)
     may_pass = state.deleted or reader.delivery.policy == "last_per_subject"
-    if not is_behind or is_new or may_pass or cluster.observed_at - reader.consumer.active_at > _ACTIVE:
+    if not is_behind or is_new or may_pass or not is_active(cluster, reader.consumer):
         return 0
     delivered, passed = progress(reader.delivery, before)
     return max(0, passed - delivered)

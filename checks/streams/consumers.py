@@ -31,6 +31,7 @@ from ..common.consumers import (
     consumer_key,
     consumer_subject,
     earlier_deliveries,
+    is_active,
     led_consumers,
     progress,
     reported_consumers,
@@ -53,9 +54,6 @@ _STARTED = 60.0
 
 _MOST_NAMED = 20
 _EPHEMERAL_FACTOR = 10
-
-_ACTIVE = 5.0
-"""Seconds since its last delivery within which a second sample can show what a consumer does."""
 
 
 @check(
@@ -308,7 +306,7 @@ def messages_redelivered(
                 f"{seconds_between(cluster):.0f} s. The client refuses them, or acknowledges them after ack_wait."
             )
             yield _repeats(cluster, node, each, delivered - passed, detail)
-        elif is_repeating and idle <= _ACTIVE and isinstance(cluster.earlier, Missing):
+        elif is_repeating and is_active(cluster, each) and isinstance(cluster.earlier, Missing):
             # the counters run since its creation, and the client may be correct by now
             yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"consumer {each.name} repeats its deliveries"))
 
