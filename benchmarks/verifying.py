@@ -1,4 +1,4 @@
-"""What `verify` of 1 GB costs, as ratios of paired runs against `sha256sum` of the same files, and its memory.
+"""Time and memory of `verify` on 1 GB, in paired runs against `sha256sum` of the same files.
 
 Run: .venv/bin/python -m benchmarks.verifying [ROUNDS] [MEGABYTES] [BYTES OF A MESSAGE]
 

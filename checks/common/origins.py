@@ -34,7 +34,7 @@ DISCONNECTED = (
     # a clock that is set forward makes every silence as long
     Because("SV002", Same.NODES),
 )
-"""What keeps a mirror or a source from its origin."""
+"""Faults that disconnect a mirror or a source from its origin."""
 
 CLOCKS = 1.0
 """Seconds by which the times of two servers can differ."""

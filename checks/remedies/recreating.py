@@ -13,7 +13,7 @@ from .nats_versions import keeping_settings
 
 
 def recreate_consumer(cluster: Cluster, consumer: Consumer) -> tuple[AnyStep, ...]:
-    """Return the steps after which a consumer starts where its deliver policy says."""
+    """Return the steps that recreate a consumer. Its deliver policy sets the new start position."""
     file = _file(cluster, "consumer", consumer.account, consumer.stream, consumer.name)
     return (
         *_save(Nats(("consumer", "info", consumer.stream), consumer.name), file),

@@ -19,7 +19,7 @@ def deliver_again(cluster: Cluster, reader: Reader, first: str = "") -> Iterator
     """Yield alternative ways to deliver a stream from its first message. ``first`` is a sentence to put before each."""
     consumer, retention = reader.consumer, setting(reader.stream.config, "retention")
     login = f"Use credentials of account {account_words(cluster, consumer.account)}"
-    # a work queue has removed what was acknowledged
+    # a work queue does not keep acknowledged messages
     repeats = (
         f" The client also gets the {'unfinished' if retention == 'workqueue' else 'acknowledged'} messages again."
     )

@@ -67,7 +67,7 @@ def mirror_differs(
     """A mirror has other messages than its origin, or a connected mirror or source does not follow it.
 
     What it means: readers get removed or expired keys, or miss messages, although the stream reports no error. A
-    mirror copies what is written to its origin, not what is purged or expires there. The mirror of a bucket also
+    mirror copies new messages from its origin, but not purges or expirations. The mirror of a bucket also
     responds to reads of that bucket.
 
     How it is seen: the numbers of messages or the last sequences of both differ in two samples, beyond what is in

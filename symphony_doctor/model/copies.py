@@ -233,7 +233,7 @@ class Copies:
         sides = ([other for other in voters if not comparison.differs(each, other)] for each in whole or voters)
         kept = max(sides, key=len, default=[])
         if comparison.is_consumed:
-            # more messages are no sign of a better copy if acknowledgements remove them
+            # if acknowledgements remove messages, the larger copy can be the outdated one
             equal = ([other for other in voters if not comparison.differs(each, other)] for each in voters)
             kept = max((kept, *equal), key=len)
             shortest = max(voters, key=lambda each: each.removed, default=leader)

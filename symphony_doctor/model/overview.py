@@ -172,7 +172,7 @@ class Moment(Struct, frozen=True):
 
 
 class Verified(Struct, frozen=True):
-    """What `verify` has read. ``size`` is the bytes of all copies, ``unchecked`` those that were only compared.
+    """Totals of a `verify` run. ``size`` is the bytes of all copies, ``unchecked`` those that were only compared.
 
     ``alone`` counts the replicated streams of which only one copy was read. ``skipped`` has the account's name, the
     name and the reason of each stream with a copy that was not verified.

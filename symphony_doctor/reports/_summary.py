@@ -205,7 +205,7 @@ def _verdict(report: Report) -> Verdict:
 
 
 def _verified_verdict(report: Report, verified: Verified, doubts: list[str]) -> Verdict:
-    """Judge a verification without findings. It says nothing about the health of the cluster."""
+    """Return the verdict of a `verify` run without findings. It does not cover cluster health."""
     if not verified.copies:
         return Verdict("No stream was verified", None, proven=False, has_skipped=True)
     streams = plural(verified.streams, "stream")

@@ -243,7 +243,7 @@ class SkippedStreamV1(Struct, frozen=True):
 
 
 class VerifiedV1(Struct, frozen=True):
-    """What `verify` has read; sizes in bytes."""
+    """Totals of a `verify` run; sizes in bytes."""
 
     nodes: list[str]
     streams: int

@@ -1,4 +1,4 @@
-"""What `verify` has read, and what it has left out."""
+"""Report lines for the streams that `verify` checked and skipped."""
 
 from __future__ import annotations
 

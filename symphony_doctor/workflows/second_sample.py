@@ -1,4 +1,4 @@
-"""A second sample, which tells a fault from what a busy cluster shows for a moment."""
+"""Takes a second sample to distinguish faults from transient states of a busy cluster."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ _LEVEL: Final = lazy_pattern(
 _LEVEL_FIELD: Final = lazy_pattern(r'(?:^|\s)level="?(?:(warn|warning|error)\b|\w)', re.IGNORECASE)
 _CONNECTION: Final = lazy_pattern(r'^\S{1,255} - [a-z]{1,4}id(?:_ws)?:\d{1,18} - (?:\\?"[^"]{0,511}" - ){0,2}')
 _PRIVATE: Final = lazy_pattern(r"""(?:(?<=proto=)|(?<= Token )|(?<=["'])(?=\{)).*""", re.DOTALL)
-"""What a client has sent. The server truncates it, and a part of a secret is not recognised as one."""
+"""Client data in a log line. The server truncates it, so a secret in it may not be recognised."""
 _VARIABLE: Final = lazy_pattern(r"""'[^']{0,1024}'|"[^"]{0,1024}"|\[[^\]]{0,1024}\]""")
 _WORD: Final = lazy_pattern(r"(?<!\S)[A-Za-z][A-Za-z-]{0,24}(?=[:,.;]?(?:\s|$))")
 _MOST_WORDS: Final = 16
@@ -79,7 +79,7 @@ _ZEROS: Final = str.maketrans("123456789", "0" * 9)
 
 
 class Concern(Struct, frozen=True):
-    """What a warning or an error is about. ``pattern`` is its words without names and numbers; see ``RepeatedLine``."""
+    """The subject of a log message. ``pattern`` is its text without names and numbers; see ``RepeatedLine``."""
 
     pattern: str
     account: str
