@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import re
+from typing import TypeVar
 
 from msgspec import Struct
 
 from symphony_doctor.model.certificate import CertificateFile, ClientTls, RouteTrust
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.identity import Flaw, Located, Preloaded, SeedReference, Token
+from symphony_doctor.model.oidc import Oidc
+
+T = TypeVar("T")
 
 
 class Setting(Struct, frozen=True):
@@ -27,6 +32,14 @@ class Setting(Struct, frozen=True):
         """Return the path as it is written in messages: ``network.uiport``."""
         return ".".join(self.path)
 
+    def read_as(self, kind: type[T]) -> Located[T] | None:
+        """Return a value of symphony.config with its location; ``None`` if it is masked or has another type."""
+        try:
+            value = None if self.secret else json.loads(self.shown)
+        except (ValueError, RecursionError):
+            return None
+        return Located(value, self.where) if isinstance(value, kind) else None
+
 
 class SymphonyConfig(Struct, frozen=True):
     """symphony.config: every setting, and the identities found in it by value."""
@@ -43,6 +56,27 @@ class SymphonyConfig(Struct, frozen=True):
     def has_identity(self) -> bool:
         """Tell whether the file contains a JWT or a seed of an operator or an account."""
         return bool(self.tokens or self.seeds)
+
+    def setting(self, key: str) -> Setting | None:
+        """Return the setting with a key such as ``rbac.admin_group``. Case is ignored, and the last one wins."""
+        return next((each for each in reversed(self.settings) if each.key.lower() == key), None)
+
+    def value(self, key: str, kind: type[T]) -> Located[T] | None:
+        """Return the value of a setting; ``None`` if it is not set, is masked, or has another type."""
+        found = self.setting(key)
+        return found.read_as(kind) if found else None
+
+    @property
+    def oidc(self) -> Oidc:
+        """Return the settings of the OpenID Connect provider."""
+        clients = [each for key in ("oidc.clientid", "oidc.apiclientid") if (each := self.value(key, str))]
+        return Oidc(
+            issuer=self.value("oidc.issuer", str),
+            client_id=max(clients, key=lambda each: bool(each.value), default=None),
+            ui_client_id=self.value("oidc.uiclientid", str),
+            tls_skip_verify=self.value("oidc.tls_skip_verify", bool),
+            enabled=self.value("oidc.enabled", bool),
+        )
 
 
 class UnknownSetting(Struct, frozen=True):

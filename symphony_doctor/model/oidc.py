@@ -1,0 +1,43 @@
+"""The documented OpenID Connect settings of symphony.config."""
+
+from __future__ import annotations
+
+from urllib.parse import urlsplit
+
+from msgspec import Struct
+
+from symphony_doctor.model.identity import Located
+
+
+class Oidc(Struct, frozen=True):
+    """The ``oidc`` block. A value is ``None`` if it is not set, is masked, or has another type than documented."""
+
+    issuer: Located[str] | None = None
+    """as written; the reference expects it without a scheme"""
+    client_id: Located[str] | None = None
+    """``clientid``, or ``apiclientid`` as one page of the documentation calls it"""
+    ui_client_id: Located[str] | None = None
+    tls_skip_verify: Located[bool] | None = None
+    enabled: Located[bool] | None = None
+
+    @property
+    def issuer_url(self) -> str | None:
+        """Return the issuer as a URL, with ``https://`` unless it has a scheme; ``None`` without a valid issuer."""
+        if self.issuer is None or (self.enabled is not None and not self.enabled.value):
+            return None
+        written = self.issuer.value
+        url = written if "://" in written else f"https://{written}"
+        try:
+            parts = urlsplit(url)
+            is_valid = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+        except ValueError:
+            return None
+        return url if is_valid and url.isprintable() and " " not in url else None
+
+    @property
+    def origin(self) -> str | None:
+        """Return the scheme, host and port of the provider, which browsers connect to; ``None`` without an issuer."""
+        if self.issuer_url is None:
+            return None
+        parts = urlsplit(self.issuer_url)
+        return f"{parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}"
