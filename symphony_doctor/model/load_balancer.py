@@ -57,13 +57,34 @@ class Obstacle(Struct, frozen=True):
     actual: str
 
 
+class ProxyListener(Struct, frozen=True):
+    """An address at which a load balancer accepts clients: an nginx ``listen``, a ``bind`` of HAProxy.
+
+    ``host`` is the bound address; empty for all addresses of its machine. ``port`` and ``tls`` are ``None`` if the file
+    does not show them. With ``tls``, the load balancer ends TLS itself. ``names`` are the host names that it serves, in
+    lower case; one may begin with ``*.``. With ``takes_other_names``, further names may lead here as well.
+    ``certificate_files`` are paths on its machine, as written. With ``expects_proxy_protocol``, its clients are other
+    load balancers.
+    """
+
+    where: str
+    host: str
+    port: int | None
+    tls: bool | None
+    names: tuple[str, ...] = ()
+    takes_other_names: bool = True
+    certificate_files: tuple[str, ...] = ()
+    expects_proxy_protocol: bool = False
+
+
 class Forwarding(Struct, frozen=True):
     """A place that forwards traffic to a pool: an nginx ``proxy_pass``, a frontend of HAProxy.
 
     ``title`` is its name for display, such as ``location /ws``. ``obstacles`` block a WebSocket handshake; they matter
     only for a pool of WebSocket ports. With ``needs_tls``, it forwards only TCP clients that begin with a TLS
     handshake, so the server must expect one. ``wrappers`` are the protocols that it adds, each with its location; they
-    are read for nginx and HAProxy.
+    are read for nginx and HAProxy. ``listeners`` are where clients connect; empty if unknown. ``path`` is a URL path
+    that leads here, such as ``/ws``; ``None`` for TCP, and if the file shows none for certain.
     """
 
     title: str
@@ -72,6 +93,8 @@ class Forwarding(Struct, frozen=True):
     obstacles: Evidence[tuple[Obstacle, ...]]
     needs_tls: bool = False
     wrappers: tuple[tuple[Wrapper, str], ...] = ()
+    listeners: tuple[ProxyListener, ...] = ()
+    path: str | None = None
 
 
 class Pool(Struct, frozen=True):

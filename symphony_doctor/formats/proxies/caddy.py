@@ -7,29 +7,33 @@ files is not.
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.host_port import host_port
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.proxies import caddy_listeners
+from symphony_doctor.formats.proxies.caddy_tree import Line, parse_tree
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer
+from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer, ProxyListener
 
 PROGRAM: Final = "Caddy"
 _PROXY: Final = re.compile(rb"^\s*reverse_proxy\b", re.MULTILINE)
 _SCHEME: Final = re.compile(r"(?:(https?|h2c|tcp)(?:://|/))?(.+)")
 _PORTS: Final = {"https": 443}
 _STEADY: Final = frozenset({"ip_hash", "client_ip_hash", "cookie", "header", "first"})
-_DEPTH: Final = 50
 
 
-class _Line(Struct, frozen=True):
-    words: tuple[str, ...]
-    number: int
-    block: tuple[_Line, ...] | None = None
+class _Scope(Struct, frozen=True):
+    """What holds in a block: its site, and how clients get there."""
+
+    title: str
+    site: Line
+    listeners: tuple[ProxyListener, ...]
+    path: str | None = "/"
+    layer: Layer = Layer.HTTP
 
 
 def is_caddyfile(data: bytes) -> bool:
@@ -39,58 +43,38 @@ def is_caddyfile(data: bytes) -> bool:
 
 def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
     """Read a Caddyfile. Raises ``FormatError`` with file and line."""
-    lines = [_words(raw, path, at) for at, raw in enumerate(data.decode("utf-8", "replace").splitlines(), 1)]
-    tree = _block(iter(enumerate(lines, 1)), path, 0)
-    pools = [pool for site in tree for pool in _pools(site, " ".join(site.words), path, show, Layer.HTTP)]
+    tree = parse_tree(data, path)
+    options = next((each for each in tree if not each.words), Line((), 1))
+    rest = [each for each in tree if each.words and each.name != "import" and not each.name.startswith("(")]
+    # the only site of a file needs no braces
+    only = Line(rest[0].words, rest[0].number, tuple(rest[1:])) if rest and rest[0].block is None else None
+    pools: list[Pool] = []
+    for line in tree:
+        site = only if only is not None and line in rest else line
+        listeners = tuple(caddy_listeners.of_site(site, options, path, show))
+        pools += _pools(line, _Scope(" ".join(line.words), site, listeners), path, show)
     return Balancing(PROGRAM, tuple(pools))
 
 
-def _words(raw: str, path: str, number: int) -> tuple[str, ...]:
-    reader = shlex.shlex(raw, posix=True, punctuation_chars="")
-    reader.whitespace_split, reader.quotes, reader.escape, reader.commenters = True, '"`', "", ""
-    try:
-        words = list(reader)
-    except ValueError:
-        raise FormatError(Position(path, number, 1), "the closing quote", "the end of the line") from None
-    comment = next((at for at, word in enumerate(words) if word.startswith("#")), len(words))
-    return tuple(words[:comment])
-
-
-def _block(lines: Iterator[tuple[int, tuple[str, ...]]], path: str, depth: int) -> tuple[_Line, ...]:
-    found: list[_Line] = []
-    for number, words in lines:
-        if words == ("}",):
-            if depth == 0:
-                raise FormatError(Position(path, number, 1), "balanced braces", '"}"')
-            return tuple(found)
-        if words and words[-1] == "{":
-            if depth > _DEPTH:
-                raise FormatError(Position(path, number, 1), f"at most {_DEPTH} nested blocks", "more")
-            found.append(_Line(words[:-1], number, _block(lines, path, depth + 1)))
-        elif words:
-            found.append(_Line(words, number))
-    if depth:
-        raise FormatError(Position(path, found[-1].number if found else 1, 1), '"}"', "the end of the file")
-    return tuple(found)
-
-
-def _pools(line: _Line, site: str, path: str, show: Callable[[str], str], layer: Layer) -> Iterator[Pool]:
-    name = line.words[0] if line.words else ""
-    if name == "reverse_proxy" or (name == "proxy" and layer is Layer.TCP):
-        yield _pool(line, site, path, show, layer)
+def _pools(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> Iterator[Pool]:
+    if line is not scope.site:
+        scope = replace(scope, path=caddy_listeners.path_within(line, scope.site, scope.path, show))
+    if line.name == "reverse_proxy" or (line.name == "proxy" and scope.layer is Layer.TCP):
+        yield _pool(line, scope, path, show)
         return
-    layer = Layer.TCP if name == "layer4" else layer
     for each in line.block or ():
-        yield from _pools(each, site, path, show, layer)
+        if line.name == "layer4":
+            scope = replace(scope, layer=Layer.TCP, listeners=tuple(caddy_listeners.of_layer4(each, path)), path=None)
+        yield from _pools(each, scope, path, show)
 
 
-def _pool(line: _Line, site: str, path: str, show: Callable[[str], str], layer: Layer) -> Pool:
+def _pool(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> Pool:
     where = f"{path}:{line.number}"
     written = [(word, line.number) for word in line.words[1:] if not word.startswith(("/", "@", "*"))]
     policy: Evidence[str] = Missing.of(Reason.NO_AFFINITY, where, "no lb_policy: Caddy chooses at random")
     open_ended = ""
     for each in line.block or ():
-        match each.words[0]:
+        match each.name:
             case "to" | "upstream":
                 written += [(word, each.number) for word in each.words[1:]]
             case "dynamic":
@@ -105,8 +89,8 @@ def _pool(line: _Line, site: str, path: str, show: Callable[[str], str], layer: 
     if any("{" in word for word, _ in written):
         open_ended = f"{where}: a server address contains a variable"
     servers = tuple(_server(word, f"{path}:{number}", show) for word, number in written if "{" not in word)
-    title = f"reverse_proxy of {show(site)}" if site else "reverse_proxy"
-    forwarding = Forwarding(title, where, layer, Seen((), where))
+    title = f"reverse_proxy of {show(scope.title)}" if scope.title else "reverse_proxy"
+    forwarding = Forwarding(title, where, scope.layer, Seen((), where), listeners=scope.listeners, path=scope.path)
     return Pool(title, where, True, servers, policy, (forwarding,), open_ended)  # noqa: FBT003 - as the class has it
 
 

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from symphony_doctor.formats.host_port import host_port
+from symphony_doctor.formats.proxies.haproxy_listeners import FAMILY, entrance
 from symphony_doctor.formats.proxies.haproxy_sections import Line, Section, parse_sections
 from symphony_doctor.formats.proxies.nginx_handshake import header_value
 from symphony_doctor.formats.secrets.harmless import Unlisted
@@ -16,7 +17,6 @@ from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Ob
 
 Show = Callable[[str], str]
 
-_FAMILY: Final = re.compile(r"(?:ipv4|ipv6|tcp|tcp4|tcp6)@")
 _OF_THE_CLIENT: Final = frozenset({"source", "rdp-cookie"})
 _ROUND: Final = frozenset({"roundrobin", "static-rr", "leastconn", "first", "random"})
 _BY_HEADER: Final = frozenset({"cookie", "x-forwarded-for", "x-real-ip", "authorization"})
@@ -42,6 +42,8 @@ class _Reader:
         self.sections = sections
         self.defaults = _defaults_of(sections)
         self.undecided: list[Missing] = []
+        bases = (line.words[1:2] for each in sections for line in each.lines if line.starts("crt-base"))
+        self.certificate_base = "".join(next(bases, ()))
 
     def read(self, conditions: Iterable[Line]) -> Balancing:
         self.undecided += [_unknown(line.where, f"{line.words[0]}: which lines apply") for line in conditions]
@@ -107,7 +109,7 @@ class _Reader:
         )
 
     def _server(self, line: Line) -> PoolServer:
-        address, options = _FAMILY.sub("", line.words[2]), line.words[3:]
+        address, options = FAMILY.sub("", line.words[2]), line.words[3:]
         split = host_port(address) if "@" not in address else None
         weight = options[options.index("weight") + 1] if "weight" in options[:-1] else ""
         return PoolServer(
@@ -155,8 +157,15 @@ class _Reader:
     def _forwarding(self, front: Section, back: Section, layer: Layer) -> Forwarding:
         title = f"{front.keyword} {self.show(front.name)}"
         lines = [*front.lines] if front is back else [*front.lines, *back.lines]
+        listeners, path = entrance(front, back.name, self.certificate_base, self.show)
         return Forwarding(
-            title, front.where, layer, self._obstacles(lines, front.where), wrappers=tuple(self._wrappers(back))
+            title,
+            front.where,
+            layer,
+            self._obstacles(lines, front.where),
+            wrappers=tuple(self._wrappers(back)),
+            listeners=listeners,
+            path=path if layer is Layer.HTTP else None,
         )
 
     def _wrappers(self, section: Section) -> Iterator[tuple[Wrapper, str]]:

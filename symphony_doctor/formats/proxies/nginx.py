@@ -14,15 +14,26 @@ from itertools import chain
 from typing import Final, TypeAlias
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.position import FormatError, Position
 from symphony_doctor.formats.proxies.nginx_handshake import Level, obstacles
+from symphony_doctor.formats.proxies.nginx_listeners import Servers, path_within
 from symphony_doctor.formats.proxies.nginx_tree import Directive, ReadInclude, parse_tree
 from symphony_doctor.formats.proxies.nginx_variables import Maps, Values, is_of_the_client
 from symphony_doctor.formats.secrets.harmless import Unlisted
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Obstacle, Pool, PoolServer, Wrapper
+from symphony_doctor.model.load_balancer import (
+    Balancing,
+    Forwarding,
+    Layer,
+    Obstacle,
+    Pool,
+    PoolServer,
+    ProxyListener,
+    Wrapper,
+)
 
 _WITHIN_LOCATION: Final = frozenset({"location", "if", "limit_except"})
 _OWN: Final = frozenset({"http", "stream", "server", "upstream", "location"})
@@ -79,6 +90,18 @@ def _wrappers(block: Iterable[Directive]) -> _Wrappers:
     return tuple((_STREAM_WRAPPERS[name], each.where) for name, each in last.items() if each.arguments == ("on",))
 
 
+class _Scope(Struct, frozen=True):
+    """What holds in a block. ``level`` is ``None`` in the stream module."""
+
+    level: Level | None
+    values: Values
+    server: str = ""
+    location: str = ""
+    listeners: tuple[ProxyListener, ...] = ()
+    path: str | None = None
+    wrappers: _Wrappers = ()
+
+
 class _Reader:
     """Walks the tree once; pools are found by layer and name, single addresses by layer and address."""
 
@@ -90,6 +113,7 @@ class _Reader:
         self.http = [*_inside(tree, "http"), *(each for each in loose if each not in of_stream)]
         self.stream = [*_inside(tree, "stream"), *of_stream, *shared]
         self.maps = Maps(each for each in (*self.stream, *self.http) if each.name in {"map", "geo", "split_clients"})
+        self.servers = Servers(self.http, show)
         self.drafts: dict[tuple[Layer, str], _Draft] = {}
         # a fragment's upstreams are of either layer: the same directive is the same pool
         self.read_before: dict[int, _Draft] = {}
@@ -100,14 +124,15 @@ class _Reader:
             for each in block:
                 if each.name == "upstream":
                     self._upstream(each, layer)
-        self._http(self.http, Level(), "", "", {})
+        self._http(self.http, _Scope(Level(), {}))
+        streams = Servers(self.stream, self.show)
         for server in self.stream:
             inside = server.block or () if server.name == "server" else ()
-            values = self._set({}, inside)
             wrappers = _wrappers((*self.stream, *inside))
+            scope = _Scope(None, self._set({}, inside), listeners=streams.listeners(server), wrappers=wrappers)
             for each in inside:
                 if each.name == "proxy_pass":
-                    self._forward(each, f"stream server {_listens(server)}", Layer.TCP, None, values, wrappers)
+                    self._forward(each, f"stream server {_listens(server)}", scope)
         pools = {id(draft): draft.done() for draft in self.drafts.values()}
         return Balancing("nginx", tuple(pools.values()), tuple(self.undecided))
 
@@ -198,42 +223,36 @@ class _Reader:
                     values[name] = tuple(dict.fromkeys((*values.get(name, ()), *inner)))
         return values
 
-    def _http(self, block: Iterable[Directive], outer: Level, server: str, location: str, values: Values) -> None:
+    def _http(self, block: Iterable[Directive], outer: _Scope) -> None:
         every = tuple(block)
-        level = outer.within(every)
-        values = self._set(values, every)
+        scope = replace(outer, level=(outer.level or Level()).within(every), values=self._set(outer.values, every))
         for each in every:
             if each.name == "server" and each.block is not None:
-                self._http(each.block, level, _named(each), "", values)
+                listeners = self.servers.listeners(each)
+                self._http(each.block, replace(scope, server=_named(each), location="", listeners=listeners))
             elif each.name == "include":
                 self.undecided.append(Missing.of(Reason.UNREADABLE, each.where, self._not_included(each)))
             elif each.name in _WITHIN_LOCATION and each.block is not None:
-                title = location
+                title = scope.location
                 if each.name == "location":
                     title = f"location {self.show(' '.join(each.arguments))}"
-                self._http(each.block, level, server, title, values)
+                self._http(each.block, replace(scope, location=title, path=path_within(each, scope.path, self.show)))
             elif each.name == "proxy_pass":
-                where = f"{location or 'proxy_pass'}{f' of server {self.show(server)}' if server else ''}"
-                self._forward(each, where, Layer.HTTP, level, values)
+                server = f" of server {self.show(scope.server)}" if scope.server else ""
+                self._forward(each, f"{scope.location or 'proxy_pass'}{server}", scope)
 
-    def _forward(
-        self,
-        directive: Directive,
-        title: str,
-        layer: Layer,
-        level: Level | None,
-        values: Values,
-        wrappers: _Wrappers = (),
-    ) -> None:
+    def _forward(self, directive: Directive, title: str, scope: _Scope) -> None:
         if len(directive.arguments) != 1:
             raise FormatError(_place(directive), "proxy_pass with one target", f"{len(directive.arguments)} arguments")
         written = directive.arguments[0]
-        for target in self.maps.possible(written, values) or (written,):
-            self._forward_to(target, directive, title, layer, level, wrappers)
+        targets = self.maps.possible(written, scope.values) or (written,)
+        for target in targets:
+            # with several targets, more than the path decides
+            self._forward_to(target, directive, title, scope if len(targets) == 1 else replace(scope, path=None))
 
-    def _forward_to(
-        self, target: str, directive: Directive, title: str, layer: Layer, level: Level | None, wrappers: _Wrappers
-    ) -> None:
+    def _forward_to(self, target: str, directive: Directive, title: str, scope: _Scope) -> None:
+        level, wrappers = scope.level, scope.wrappers
+        layer = Layer.TCP if level is None else Layer.HTTP
         default = None
         if level is not None:
             match = _TARGET.match(target)
@@ -245,7 +264,9 @@ class _Reader:
             self.undecided.append(_unknown(directive.where, f"proxy_pass to {self.show(target)}: its destination"))
             return
         handshake = obstacles(level, directive.where, self.maps, self.show) if level is not None else _NO_HANDSHAKE
-        forwarding = Forwarding(title, directive.where, layer, handshake, wrappers=wrappers)
+        forwarding = Forwarding(
+            title, directive.where, layer, handshake, wrappers=wrappers, listeners=scope.listeners, path=scope.path
+        )
         draft = self.drafts.get((layer, target.lower())) or self._single(target, default, layer, directive.where)
         draft.used_by.append(forwarding)
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.proxies.traefik_listeners import EntryPoint, entrance, entry_points
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer
 
@@ -37,10 +38,11 @@ def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
         raise FormatError(
             Position(path, 1, 1), "services of Traefik", "none; they may be in a different file or in labels"
         )
+    points = entry_points(_as_options(document.get("entryPoints")))
     found = [
         pool
         for layer, section in sections.items()
-        for pool in pools(section, layer, lambda _, word: _place(text, word, path), show)
+        for pool in pools(section, layer, points, lambda _, word: _place(text, word, path), show)
     ]
     return Balancing(PROGRAM, tuple(found))
 
@@ -60,7 +62,11 @@ def _map(value: object) -> Mapping[str, Any]:
 
 
 def pools(
-    section: Mapping[str, Any], layer: Layer, place: Callable[[str, str], str], show: Callable[[str], str]
+    section: Mapping[str, Any],
+    layer: Layer,
+    points: Mapping[str, EntryPoint],
+    place: Callable[[str, str], str],
+    show: Callable[[str], str],
 ) -> Iterator[Pool]:
     """Yield the services of a section; ``place`` returns the line of a name among services, routers or servers."""
     routers = {str(name): _map(each) for name, each in _map(section.get("routers")).items()}
@@ -75,9 +81,7 @@ def pools(
             continue
         where = place("services", str(name))
         users = [
-            Forwarding(
-                f"router {show(router)}", place("routers", router), layer, Seen((), where), _needs_tls(layer, each)
-            )
+            _forwarding(f"router {show(router)}", each, layer, points, place("routers", router), show)
             for router, each in routers.items()
             if isinstance(service_of := each.get("service"), str) and service_of.partition("@")[0] == name
         ]
@@ -95,6 +99,28 @@ def pools(
             used_by=tuple(users),
             open_ended=f"{where}: a server address is a template" if any("{{" in each for each in written) else "",
         )
+
+
+def _forwarding(
+    title: str,
+    router: Mapping[str, Any],
+    layer: Layer,
+    points: Mapping[str, EntryPoint],
+    where: str,
+    show: Callable[[str], str],
+) -> Forwarding:
+    listeners, path = entrance(router, layer, points, where, show)
+    return Forwarding(title, where, layer, Seen((), where), _needs_tls(layer, router), listeners=listeners, path=path)
+
+
+def _as_options(points: object) -> Iterator[str]:
+    """Yield the entry points of a file that is the static configuration as well, as command-line options."""
+    for name, point in _map(points).items():
+        for key in ("address", "asDefault"):
+            if isinstance(value := _map(point).get(key), str | bool):
+                yield f"--entrypoints.{name}.{key}={value}"
+        if "tls" in _map(_map(point).get("http")):
+            yield f"--entrypoints.{name}.http.tls"
 
 
 def _needs_tls(layer: Layer, router: Mapping[str, Any]) -> bool:

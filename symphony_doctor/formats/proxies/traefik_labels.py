@@ -17,7 +17,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.position import FormatError, Position
 from symphony_doctor.formats.proxies import traefik
+from symphony_doctor.formats.proxies.listeners import bind_address
 from symphony_doctor.formats.proxies.nginx_tree import ReadInclude
+from symphony_doctor.formats.proxies.traefik_listeners import EntryPoint, entry_points
 from symphony_doctor.formats.services import compose_file
 from symphony_doctor.formats.services.interpolation import templates_of, values_of
 from symphony_doctor.model.load_balancer import Balancing, Layer, Pool
@@ -88,6 +90,7 @@ class _Labels:
         words = " ".join(word for each in project.services for word in (*each.words, *each.values))
         exposed = _EXPOSED.search(words)
         self.needs_enabling = exposed is not None and exposed[1].lower() not in _TRUE
+        self.points = {name: point for each in project.services for name, point in _published(each)}
         for service in project.services:
             self._add(service)
 
@@ -114,7 +117,7 @@ class _Labels:
             unlabelled = f"{servers[0].where}: only the image sets the port of the service"
             if len({each.options for each in servers}) > 1:
                 ignored = "Traefik ignores the service, because its labels differ between containers"
-            for pool in traefik.pools(section, layer, lambda *place: places[place], show):  # noqa: B023 - used at once
+            for pool in traefik.pools(section, layer, self.points, lambda *place: places[place], show):  # noqa: B023 - used at once
                 pairs = zip(pool.servers, known, strict=False)
                 yield replace(
                     pool,
@@ -125,9 +128,10 @@ class _Labels:
     def _router(self, layer: Layer, name: str, service: str) -> dict[str, object]:
         """Return a router as a file has it."""
         options = dict(self.routers[layer, name][0].options)
-        has_tls = any(option == "tls" or option.startswith("tls.") for option in options)
+        has_tls = options.get("tls", "").lower() in _TRUE or any(option.startswith("tls.") for option in options)
         tls = {"tls": {"passthrough": options.get("tls.passthrough", "")}} if has_tls else {}
-        return {"service": service, "rule": options.get("rule", ""), **tls}
+        points = options.get("entrypoints", "").replace(",", " ").split()
+        return {"service": service, "rule": options.get("rule", ""), "entryPoints": points, **tls}
 
     def _routers_to(self, layer: Layer, service: str) -> tuple[dict[str, str], str]:
         """Return the routers to a service, each with its line, and why Traefik ignores them if it does so with all."""
@@ -181,6 +185,17 @@ class _Labels:
         begin = re.search(rf"^\s+[\"']?{re.escape(service)}[\"']?\s*:", self.text, re.MULTILINE)
         at = self.text.find(word, begin.end() if begin else 0)
         return f"{self.path}:{self.text.count(chr(10), 0, at) + 1 if at >= 0 else 1}"
+
+
+def _published(service: compose_file.Service) -> Iterator[tuple[str, EntryPoint]]:
+    """Yield the entry points of a container of Traefik, with the addresses at which its host publishes them."""
+    options = (*service.words, *(f"{name}={value}" for name, value in service.environment))
+    for name, point in entry_points(options).items():
+        outside = [
+            bind_address(f"[{host or '*'}]:{port}") for inside, host, port in service.ports if inside == point.port
+        ]
+        host, port = next(filter(None, outside), ("", None))
+        yield name, point if service.host_network else replace(point, host=host, port=port)
 
 
 def _is_sticky(options: Mapping[str, str]) -> bool:
