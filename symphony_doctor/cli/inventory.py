@@ -16,10 +16,11 @@ from symphony_doctor.cli.paths import balancer_file, new_node, node_at
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.model.client_path import Endpoint
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging, Mute, Threshold
-from symphony_doctor.sources.collect import server_address, ui_address
+from symphony_doctor.sources.collect import public_address, server_address, ui_address
 from symphony_doctor.sources.files.reading import read_file
 from symphony_doctor.sources.inventory_file import find_inventory, read_raw
 from symphony_doctor.sources.logs.files import LogFile
@@ -194,13 +195,14 @@ def judging_from(loaded_inventory: LoadedInventory | None) -> Judging:
 
 
 class InventoryTargets(Struct, frozen=True):
-    """Targets from an inventory: nodes, servers, UIs, load balancers and logs."""
+    """Targets from an inventory: nodes, servers, UIs, public addresses, load balancers and logs."""
 
     directories: tuple[NodeDirectory, ...] = ()
     servers: tuple[Address, ...] = ()
     uis: tuple[Address, ...] = ()
     load_balancers: tuple[Path, ...] = ()
     logs: tuple[LogFile, ...] = ()
+    urls: tuple[Endpoint, ...] = ()
 
 
 def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bool = False) -> InventoryTargets:
@@ -233,6 +235,7 @@ def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bo
     if sudo and not has_peers and not any(isinstance(each.host, SshHost) for each in directories):
         raise UsageError("--sudo is only for ssh:// nodes, and the inventory has none")
     balancers = each_of(loaded_inventory.choice.value("load_balancers"), loaded_inventory.choice.path("load_balancers"))
+    urls = each_of(loaded_inventory.choice.value("url"), loaded_inventory.choice.path("url"))
     return InventoryTargets(
         directories=tuple(directories),
         servers=tuple(servers),
@@ -241,6 +244,7 @@ def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bo
             balancer_file(loaded_inventory.path_of(each), loaded_inventory.said(at)) for each, at in balancers
         ),
         logs=tuple(logs),
+        urls=tuple(public_address(each, loaded_inventory.said(at)) for each, at in urls),
     )
 
 

@@ -9,7 +9,7 @@ import click
 GROUPS: Final = {
     "What to diagnose": (
         *("ssh", "nodes", "local", "docker", "kubernetes", "servers", "bundles", "inventory", "profile"),
-        *("no_inventory", "load_balancers", "logs", "sudo", "debug_pods"),
+        *("no_inventory", "urls", "load_balancers", "logs", "sudo", "debug_pods"),
     ),
     "Access to NATS": (
         *("creds", "nkey", "context", "no_seeds", "tlsca", "tlscert", "tlskey"),

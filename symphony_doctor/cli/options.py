@@ -103,6 +103,13 @@ OPTIONS = (
         "-s", "--server", "servers", multiple=True, metavar="URL[,URL]", help="Client addresses of NATS servers."
     ),
     click.option(
+        "--url",
+        "urls",
+        multiple=True,
+        metavar="URL",
+        help="Public address of the cluster: https://HOST, wss://HOST/PATH or nats://HOST:PORT (repeatable).",
+    ),
+    click.option(
         "--creds",
         multiple=True,
         metavar="FILE",

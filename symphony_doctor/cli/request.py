@@ -28,6 +28,7 @@ from symphony_doctor.cli.paths import in_full, log_file, node_directories
 from symphony_doctor.cli.paths import load_balancers as balancer_files
 from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import UsageError
+from symphony_doctor.sources.collect import public_address
 from symphony_doctor.sources.remote.container_host import KUBERNETES, ContainerHost
 from symphony_doctor.sources.request import Request
 
@@ -60,12 +61,16 @@ def request_of(
     gentle: bool = False,
     ssh: str | None = None,
     no_seeds: bool = False,
+    urls: tuple[str, ...] = (),
 ) -> Request:
     """Return what the options ask for; raise ``UsageError`` or ``InputError``."""
     docker = docker and expanded(docker)
     wanted = LoginOptions(servers, creds, nkey, context, tlsca, tlscert, tlskey)
     if offline and wanted.is_any:
         raise UsageError("--offline cannot be used with --server, --creds, --nkey or --context")
+    if offline and urls:
+        raise UsageError("--offline cannot be used with --url")
+    public = tuple(dict.fromkeys(map(public_address, urls)))
     # what was seen elsewhere says nothing of what is to be reached from here
     offline = offline or bool(bundles and not wanted.is_any)
     loaded_inventory = load_inventory(inventory, profile, none=no_inventory)
@@ -102,7 +107,7 @@ def request_of(
         "node": nodes, "local": local, "docker": docker, "kubernetes": kubernetes, "ssh": ssh, "sudo": sudo,
         "inventory": inventory, "profile": profile, "no-inventory": no_inventory, "server": servers, "creds": creds,
         "nkey": nkey, "context": context, "no-seeds": no_seeds, "offline": offline, "tlsca": tlsca, "tlscert": tlscert,
-        "tlskey": tlskey,
+        "tlskey": tlskey, "url": urls,
     }  # fmt: skip
     return Request(
         directories=directories,
@@ -119,6 +124,7 @@ def request_of(
         samples=samples,
         interval=interval,
         uis=() if offline else taken.uis,
+        urls=() if offline else public or taken.urls,
         judging=judging,
         debug_image=debug_pods,
         is_gentle=gentle and not offline,

@@ -70,6 +70,10 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab"):
 
     nodes: Annotated[dict[str, NodeTable], Meta(description="Nodes by name.")] = {}
     servers: Annotated[tuple[Text, ...], Meta(description="Client addresses of NATS servers.")] = ()
+    url: Annotated[
+        Text | tuple[Text, ...] | None,
+        Meta(description="Public addresses of the cluster: https://HOST, wss://HOST/PATH or nats://HOST:PORT."),
+    ] = None
     creds: Annotated[
         Text | tuple[Text, ...] | None, Meta(description="Credentials files, the one of the system account first.")
     ] = None

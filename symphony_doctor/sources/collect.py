@@ -9,8 +9,10 @@ from functools import partial
 from msgspec.structs import replace
 
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.endpoints import parse_endpoint
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.formats.secrets import find as secret_values
+from symphony_doctor.model.client_path import Endpoint
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.kubernetes import Pod
@@ -262,6 +264,18 @@ def server_address(text: str, option: str = "--server") -> Address:
     if port == 0:
         raise UsageError(f"{option}: {text!r}: expected a port from 1 to 65535")
     return Address(found[0], port)
+
+
+def public_address(text: str, option: str = "--url") -> Endpoint:
+    """Parse a public address of the cluster. Raises ``UsageError``."""
+    found = parse_endpoint(text)
+    if found is None:
+        # not repeated in the message: there may be a password in it
+        raise UsageError(
+            f"{option}: expected https://HOST[:PORT], wss://HOST[:PORT]/PATH or nats://HOST:PORT, without a user "
+            "or a query"
+        )
+    return found
 
 
 def ui_address(text: str, option: str) -> Address:

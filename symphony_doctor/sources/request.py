@@ -7,6 +7,7 @@ from pathlib import Path
 
 from msgspec import Struct, field
 
+from symphony_doctor.model.client_path import Endpoint
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.files.file_system import LogFiles
@@ -80,6 +81,8 @@ class Request(Struct, frozen=True):
     """the first sample, while a later one is taken"""
     verification: Verification | None = None
     """``None`` for Symphony's own buckets, while they are small"""
+    urls: tuple[Endpoint, ...] = ()
+    """the public addresses of the cluster"""
 
     @property
     def is_live(self) -> bool:

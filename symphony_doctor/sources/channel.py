@@ -1,0 +1,331 @@
+"""A client's connection over TCP, TLS or a WebSocket, opened stage by stage, so that a failure names its stage."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import hashlib
+import os
+import socket
+import ssl
+from collections.abc import AsyncIterator
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from symphony_doctor.formats.position import NOT_JSON
+from symphony_doctor.model.client_path import Endpoint, Protocol, Stage
+from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.sources.deadline import Deadline, connection_failure
+from symphony_doctor.sources.nats.credentials import Credentials, sign_in
+from symphony_doctor.sources.nats.info import MOST, PATIENCE, Info
+
+_ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+_SWITCHING: Final = 101
+_GATEWAY_ERRORS: Final = frozenset({502, 503, 504})
+_CLOSE, _PING, _PONG, _BINARY, _FINAL = 0x8, 0x9, 0xA, 0x2, 0x80
+_TWO_BYTES, _EIGHT_BYTES = 126, 127
+_MOST_WORDS: Final = 200
+
+
+class ClientInfo(Info, frozen=True):
+    """INFO with the fields that only a client needs."""
+
+    nonce: str = ""
+    ws_connect_urls: tuple[str, ...] | None = None
+
+
+class Response(Struct, frozen=True):
+    """The head of an HTTP response. Header names are in lower case."""
+
+    status: int
+    headers: dict[str, str]
+
+
+class PathError(Exception):
+    """A connection failed at ``stage``. ``missing`` is the reason, and ``missing.why`` its sentence."""
+
+    def __init__(self, stage: Stage, missing: Missing) -> None:
+        super().__init__(missing.why)
+        self.stage, self.missing = stage, missing
+
+
+class _UnexpectedError(Exception):
+    """The other side returned something else than the protocol demands. The argument describes it."""
+
+
+class Channel:
+    """A connection to one endpoint. ``open`` and ``log_in`` raise ``PathError``; reads and writes ``OSError``.
+
+    ``context`` is used wherever TLS is needed. ``address`` is the host to connect to in place of the endpoint's,
+    which remains the name in TLS and HTTP. What was seen before a failure stays in ``response``, ``info`` and
+    ``tls``.
+    """
+
+    _reader: asyncio.StreamReader
+
+    def __init__(self, endpoint: Endpoint, context: ssl.SSLContext, origin: str = "", address: str = "") -> None:
+        self.endpoint = endpoint
+        self.stage = Stage.NAME
+        self.response: Response | None = None
+        self.info: ClientInfo | None = None
+        self.tls: ssl.SSLObject | None = None
+        self.is_tls_first = False
+        self._context = context
+        self._origin = origin or endpoint.origin
+        self._address = address or endpoint.host
+        self._writer: asyncio.StreamWriter | None = None
+        self._is_framed = False
+        self._buffer = bytearray()
+        self._frames = bytearray()
+
+    async def open(self, deadline: Deadline) -> None:
+        """Go as far as a client without credentials: to the HTTP response, or to the NATS greeting."""
+        async with self._staged(deadline):
+            await self._connect()
+            if self.endpoint.protocol is Protocol.NATS:
+                await self._greet_native(deadline)
+                return
+            if self.endpoint.tls:
+                await self._start_tls()
+            if self.endpoint.protocol is Protocol.HTTP:
+                await self._request({"Accept": "application/json", "Connection": "close"})
+                return
+            await self._upgrade()
+            await self._greet()
+
+    async def log_in(self, user: Credentials, deadline: Deadline, **options: object) -> None:
+        """Log in as a user with a JWT, or as nobody. ``options`` are further fields of CONNECT."""
+        async with self._staged(deadline):
+            self.stage = Stage.LOGIN
+            fields = {"verbose": False, "name": "symphony-doctor", "lang": "python3", "protocol": 1, **options}
+            if (signer := sign_in(user)) and self.info is not None:
+                fields["jwt"] = signer["user_jwt_cb"]().decode()
+                fields["sig"] = signer["signature_cb"](self.info.nonce).decode()
+            await self.write(b"CONNECT " + msgspec.json.encode(fields) + b"\r\nPING\r\n")
+            while (line := await self.readline()) != b"PONG\r\n":
+                if line.startswith(b"-ERR"):
+                    raise _UnexpectedError(_words(line[4:].strip(b" '\r\n")))
+
+    async def read(self) -> bytes:
+        """Return the next bytes of the NATS protocol; none at the end of the connection."""
+        if self._buffer:
+            data, self._buffer = bytes(self._buffer), bytearray()
+            return data
+        return await self._receive()
+
+    async def readline(self) -> bytes:
+        """Return the next line with its end."""
+        while (end := self._buffer.find(b"\n")) < 0:
+            if len(self._buffer) > MOST:
+                raise OSError("a line is too long")
+            if not (data := await self._receive()):
+                raise _ClosedError
+            self._buffer += data
+        line = bytes(self._buffer[: end + 1])
+        del self._buffer[: end + 1]
+        return line
+
+    async def write(self, data: bytes) -> None:
+        """Send bytes of the NATS protocol."""
+        await self._send(_frame(_BINARY, data) if self._is_framed else data)
+
+    def close(self) -> None:
+        """End the connection. A server records the end of a WebSocket without a close frame as an error."""
+        if self._writer is not None:
+            if self._is_framed and not self._writer.is_closing():
+                self._writer.write(_frame(_CLOSE, (1000).to_bytes(2)))
+            self._writer.transport.abort()
+            self._writer = None
+
+    @contextlib.asynccontextmanager
+    async def _staged(self, deadline: Deadline) -> AsyncIterator[None]:
+        try:
+            async with asyncio.timeout(deadline.remaining):
+                yield
+        except (OSError, ValueError, OverflowError, _UnexpectedError) as error:
+            self.close()
+            raise PathError(self.stage, self._explain(error)) from error
+        except asyncio.CancelledError:
+            self.close()
+            raise
+
+    def _explain(self, error: Exception) -> Missing:
+        where = self.endpoint.url
+        if isinstance(error, _UnexpectedError):
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, where, str(error))
+        if isinstance(error, ssl.SSLCertVerificationError):
+            why = f"a certificate that is not accepted: {error.verify_message.rstrip('.')}"
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, where, why)
+        if isinstance(error, ssl.SSLError):
+            why = (error.reason or "handshake").replace("_", " ").lower()
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, where, f"a TLS error: {why}")
+        if self.stage is Stage.NAME:
+            return Missing.of(Reason.UNRESOLVED, self._address)
+        if self.stage is not Stage.TCP and isinstance(error, TimeoutError):
+            return Missing.of(Reason.NO_RESPONSE, where)
+        if self.stage is not Stage.TCP and isinstance(error, ConnectionError):
+            return Missing.of(Reason.CLOSED, where)
+        return connection_failure(error, where)
+
+    async def _connect(self) -> None:
+        self.stage = Stage.NAME
+        found = await asyncio.get_running_loop().getaddrinfo(self._address, self.endpoint.port, type=socket.SOCK_STREAM)
+        self.stage = Stage.TCP
+        hosts = list(dict.fromkeys(str(each[4][0]) for each in found))
+        # a browser does not wait for an IPv6 address that drops packets
+        self._reader, self._writer = await asyncio.open_connection(
+            hosts[0] if len(hosts) == 1 else self._address,
+            self.endpoint.port,
+            limit=MOST,
+            happy_eyeballs_delay=None if len(hosts) == 1 else 0.25,
+        )
+
+    async def _start_tls(self) -> None:
+        self.stage = Stage.TLS
+        if self._writer is None:
+            raise _ClosedError
+        await self._writer.start_tls(self._context, server_hostname=self.endpoint.host)
+        self.tls = self._writer.get_extra_info("ssl_object")
+
+    async def _greet_native(self, deadline: Deadline) -> None:
+        """Read the greeting and start TLS. A port with ``handshake_first`` sends nothing before the handshake."""
+        greeting = asyncio.create_task(self._greet())
+        try:
+            done, _ = await asyncio.wait({greeting}, timeout=min(PATIENCE, deadline.remaining / 2))
+            if not done and await self._tls_first(greeting, deadline):
+                return
+            info = await greeting
+        finally:
+            greeting.cancel()
+            await asyncio.gather(greeting, return_exceptions=True)
+        if info.tls_required or self.endpoint.tls:
+            await self._start_tls()
+            self.stage = Stage.GREETING
+
+    async def _tls_first(self, greeting: asyncio.Task[ClientInfo], deadline: Deadline) -> bool:
+        """Try a handshake on a second connection while the first one waits. Take that one over if it has TLS."""
+        other = Channel(self.endpoint, self._context, address=self._address)
+        handshake = asyncio.create_task(other._handshake(deadline))
+        try:
+            await asyncio.wait({greeting, handshake}, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            handshake.cancel()
+            (error,) = await asyncio.gather(handshake, return_exceptions=True)
+        if isinstance(error, PathError) and isinstance(error.__cause__, ssl.SSLCertVerificationError):
+            self.stage = Stage.TLS
+            raise error.__cause__
+        if error is not None:
+            return False
+        greeting.cancel()
+        await asyncio.gather(greeting, return_exceptions=True)
+        self.close()
+        self._reader, self._writer, self.tls, self.is_tls_first = other._reader, other._writer, other.tls, True
+        await self._greet()
+        return True
+
+    async def _handshake(self, deadline: Deadline) -> None:
+        async with self._staged(deadline):
+            await self._connect()
+            await self._start_tls()
+
+    async def _request(self, headers: dict[str, str]) -> Response:
+        self.stage = Stage.PROXY
+        sent = {"Host": self.endpoint.authority, "User-Agent": "symphony-doctor", **headers}
+        lines = (f"GET {self.endpoint.path or '/'} HTTP/1.1", *(f"{name}: {value}" for name, value in sent.items()))
+        await self._send("\r\n".join((*lines, "", "")).encode())
+        words = (await self.readline()).split()
+        if len(words) < 2 or not words[0].startswith(b"HTTP/") or not words[1].isdigit():  # noqa: PLR2004
+            raise _UnexpectedError("a NATS greeting" if words[:1] == [b"INFO"] else "a response that is not HTTP")
+        found, size = {}, 0
+        while (line := (await self.readline()).strip()) and (size := size + len(line)) < MOST:
+            name, _, value = line.decode("latin-1").partition(":")
+            found[name.lower()] = value.strip()
+        self.response = Response(int(words[1]), found)
+        if self.response.status in _GATEWAY_ERRORS:
+            raise _UnexpectedError(f"HTTP {self.response.status}")
+        return self.response
+
+    async def _upgrade(self) -> None:
+        key = base64.b64encode(os.urandom(16))
+        response = await self._request(
+            {
+                "Origin": self._origin,
+                "Upgrade": "websocket",
+                "Connection": "Upgrade",
+                "Sec-WebSocket-Version": "13",
+                "Sec-WebSocket-Key": key.decode(),
+            }
+        )
+        self.stage = Stage.UPGRADE
+        if response.status != _SWITCHING:
+            raise _UnexpectedError(f"HTTP {response.status}")
+        accept = base64.b64encode(hashlib.sha1(key + _ACCEPT_SUFFIX, usedforsecurity=False).digest()).decode()
+        if response.headers.get("sec-websocket-accept") != accept:
+            raise _UnexpectedError("HTTP 101 without a valid Sec-WebSocket-Accept header")
+        self._frames, self._buffer, self._is_framed = self._buffer, bytearray(), True
+
+    async def _greet(self) -> ClientInfo:
+        self.stage = Stage.GREETING
+        line = await self.readline()
+        with contextlib.suppress(*NOT_JSON, ValueError):
+            if line.startswith(b"INFO "):
+                self.info = msgspec.json.decode(line[5:], type=ClientInfo)
+                return self.info
+        raise _UnexpectedError("an HTTP response" if line.startswith(b"HTTP/") else "no valid INFO line")
+
+    async def _receive(self) -> bytes:
+        if not self._is_framed:
+            return await self._reader.read(MOST)
+        with contextlib.suppress(_ClosedError):
+            while True:
+                first, size = await self._take(2)
+                if size in {_TWO_BYTES, _EIGHT_BYTES}:
+                    size = int.from_bytes(await self._take(2 if size == _TWO_BYTES else 8))
+                if size > _MOST_FRAME:
+                    raise OSError("a WebSocket frame is too large")
+                data, kind = await self._take(size), first & 0xF
+                if kind == _CLOSE:
+                    break
+                if kind == _PING:
+                    await self._send(_frame(_PONG, data))
+                elif data and kind != _PONG:
+                    return data
+        return b""
+
+    async def _take(self, size: int) -> bytes:
+        while len(self._frames) < size:
+            if not (data := await self._reader.read(MOST)):
+                raise _ClosedError
+            self._frames += data
+        found = bytes(self._frames[:size])
+        del self._frames[:size]
+        return found
+
+    async def _send(self, data: bytes) -> None:
+        if self._writer is None:
+            raise _ClosedError
+        self._writer.write(data)
+        await self._writer.drain()
+
+
+class _ClosedError(ConnectionError):
+    """The other side closed the connection."""
+
+
+_MOST_FRAME: Final = 1024 * 1024
+
+
+def _frame(kind: int, data: bytes) -> bytes:
+    """Return a final WebSocket frame. Those of a client are masked."""
+    size, mask = len(data), os.urandom(4)
+    width = 0 if size < _TWO_BYTES else 2 if size < 1 << 16 else 8
+    head = bytes((_FINAL | kind, _FINAL | {0: size, 2: _TWO_BYTES, 8: _EIGHT_BYTES}[width]))
+    masked = int.from_bytes(data) ^ int.from_bytes((mask * (size // 4 + 1))[:size])
+    return head + (size.to_bytes(width) if width else b"") + mask + masked.to_bytes(size)
+
+
+def _words(raw: bytes) -> str:
+    return raw[:_MOST_WORDS].decode("utf-8", "replace")
