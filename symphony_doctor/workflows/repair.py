@@ -298,6 +298,9 @@ async def _settled(
         left, cluster = await _rediagnose(setting, checks, problems)
         # what only shows while servers follow a change is not what is left
         fresh = [found for found in left.findings if found.id not in known and found.severity >= Severity.ERROR]
+        if not is_electing:
+            # the symptoms of a cause that is still there will not pass
+            fresh = [found for found in fresh if found.cause not in known]
         # while an election is under way some checks cannot tell
         if not (fresh or (is_electing and left.is_unproven)) or time.monotonic() >= until:
             return left, cluster
