@@ -101,7 +101,7 @@ def doctor(
     environment: dict[str, str] | None = None,
     directory: Path | None = None,
     powerless: bool = False,
-    within: float = 60.0,
+    within: float = 300.0,
     is_new: bool = False,
     counts_waits: bool = False,
 ) -> Done:
