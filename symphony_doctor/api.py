@@ -92,6 +92,7 @@ from symphony_doctor.model.load_balancer import (
     Obstacle,
     Pool,
     PoolServer,
+    ProxyListener,
     Service,
     Wrapper,
 )
@@ -359,6 +360,7 @@ __all__ = [
     "Prediction",
     "Preloaded",
     "Probe",
+    "ProxyListener",
     "Quorum",
     "RaftLog",
     "ReadLog",
