@@ -46,6 +46,13 @@ class Scope(Struct, frozen=True):
         return Missing.of(Reason.NOT_GIVEN, detail="credentials of an account with access to it (a second --creds)")
 
     @property
+    def no_extensions(self) -> Missing:
+        """Say why no service of an extension was asked."""
+        if not self.network:
+            return Missing.of(Reason.OFFLINE)
+        return Missing.of(Reason.NOT_GIVEN, detail="extensions in the inventory, with credentials of their account")
+
+    @property
     def no_greeting(self) -> Missing:
         """Say why no connection to a node was tried."""
         if not self.network:

@@ -39,6 +39,8 @@ class Judging(Struct, frozen=True):
 
     thresholds: tuple[Threshold, ...] = ()
     mutes: tuple[Mute, ...] = ()
+    extensions: tuple[str, ...] = ()
+    """the names of the NATS services that are expected to respond"""
 
     @property
     def parameters(self) -> dict[str, dict[str, float]]:

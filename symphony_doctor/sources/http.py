@@ -1,4 +1,4 @@
-"""The UI ports: GET of the three public endpoints of each instance, all at once.
+"""The UI ports: GET of the four public endpoints of each instance, all at once.
 
 The standard library's client is used in threads: it follows no redirect and knows no proxy, and each
 request has the deadline of its node.
@@ -10,13 +10,16 @@ import asyncio
 import ssl
 from collections.abc import Callable
 
+from symphony_doctor.formats import symphony_info
 from symphony_doctor.formats.nats.health import complaints
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.services import Ui, UiAnswer
+from symphony_doctor.sources.advertised import KnownGreeting, greet_advertised
 from symphony_doctor.sources.deadline import Deadline, connection_failure, describe_connection_error, run_in_thread
 from symphony_doctor.sources.observation import Address
 
 ENDPOINTS = ("/api/v1/ping", "/api/v1/health", "/api/v1/ready")
+INFO = "/api/v1/symphonyinfo"
 
 MOST = 64 * 1024
 """Bytes of a body that are read."""
@@ -24,7 +27,9 @@ MOST = 64 * 1024
 Fingerprint = Callable[[str], str]
 
 
-async def ask(address: Address, fingerprint: Fingerprint, deadline: Deadline) -> Evidence[Ui]:
+async def ask(
+    address: Address, fingerprint: Fingerprint, deadline: Deadline, known: KnownGreeting = lambda _: None
+) -> Evidence[Ui]:
     """Ask one UI port. A port that refuses is seen; a host that is not reached is missing evidence."""
     try:
         async with asyncio.timeout(deadline.remaining):
@@ -38,8 +43,21 @@ async def ask(address: Address, fingerprint: Fingerprint, deadline: Deadline) ->
         if missing.reason is Reason.REFUSED:
             return Seen(Ui(address.text, refused=True, answers=()), address.text)
         return missing
-    answers = await asyncio.gather(*(_get(address, path, fingerprint, deadline) for path in ENDPOINTS))
-    return Seen(Ui(address.text, refused=False, answers=tuple(answers)), address.text)
+    asking = asyncio.ensure_future(_get(address, INFO, fingerprint, deadline))
+    try:
+        responses = await asyncio.gather(*(_get(address, path, fingerprint, deadline) for path in ENDPOINTS))
+        answers = tuple(answer for answer, _ in responses)
+        # an instance that is not well has a finding already, and its NATS port may cost another timeout
+        described, body = await asking if all(each.ok for each in answers) else (None, b"")
+    finally:
+        asking.cancel()
+    body = body if described is not None and described.ok else b""
+    version = symphony_info.version(responses[1][1]) or symphony_info.version(body)
+    advertised = await asyncio.gather(
+        *(greet_advertised(Address(*each), address, known, deadline) for each in symphony_info.nats_addresses(body))
+    )
+    ui = Ui(address.text, refused=False, answers=answers, version=version, advertised=tuple(advertised))
+    return Seen(ui, address.text)
 
 
 async def fetch(
@@ -65,15 +83,15 @@ async def fetch(
     return await run_in_thread(request, deadline)
 
 
-async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> UiAnswer:
+async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> tuple[UiAnswer, bytes]:
     import http.client  # noqa: PLC0415 - only where a UI port is asked: start-up time
 
     try:
         status, body = await fetch(address, path, MOST, deadline)
     except TimeoutError:
-        return UiAnswer(path, None, ("accepts the connection but does not respond",))
+        return UiAnswer(path, None, ("accepts the connection but does not respond",)), b""
     except http.client.HTTPException:
-        return UiAnswer(path, None, ("does not respond with HTTP",))
+        return UiAnswer(path, None, ("does not respond with HTTP",)), b""
     except (OSError, ValueError) as error:
-        return UiAnswer(path, None, (describe_connection_error(error),))
-    return UiAnswer(path, status, complaints(body, fingerprint))
+        return UiAnswer(path, None, (describe_connection_error(error),)), b""
+    return UiAnswer(path, status, complaints(body, fingerprint)), body

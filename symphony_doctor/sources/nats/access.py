@@ -48,6 +48,8 @@ class ServerQuery(Struct, frozen=True):
     reading: Reading
     seconds: float
     tell: Callable[[ServerAnswers], None]
+    extensions: tuple[str, ...] = ()
+    """the names of the services that the inventory expects"""
 
     async def run(self, users: Users) -> list[Observation]:
         """Return the greetings, what the servers answered, and the means that were used."""
