@@ -52,6 +52,7 @@ from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.load_balancer import LoadBalancer
 from symphony_doctor.sources.observation import (
+    ExtensionAnswers,
     GivenCredentials,
     GivenLog,
     LoadBalancerFile,
@@ -118,6 +119,8 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         build_cluster(nodes, observed_at),
         load_balancers=_load_balancers(balancers, nodes),
         cluster_info=info,
+        extensions=_best([each.extensions for each in every if isinstance(each, ExtensionAnswers)])
+        or scope.no_extensions,
         credentials=_credentials(claims),
         foreign_servers=foreign_servers(joined, foreign),
         unseen=(*unreachable_addresses(members, answers), *doubles, *unread_logs(given)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -61,6 +62,7 @@ def inventory_lines(
     judged = (
         (len(judging.thresholds), "threshold"),
         (len(judging.mutes), "mute"),
+        (len(judging.extensions), "extension"),
     )
     parts = [] if is_named or not names else [f"nodes {', '.join(names)}"]
     at = [] if is_named else [each.text for each in servers]
@@ -161,7 +163,14 @@ class LoadedInventory(Struct, frozen=True):
                 )
                 for mute, path in self.choice.mutes
             ),
+            tuple(dict.fromkeys(self._extensions())),
         )
+
+    def _extensions(self) -> Iterator[str]:
+        for name, path in each_of(self.choice.value("extensions"), self.choice.path("extensions")):
+            if not re.fullmatch(r"[A-Za-z0-9_-]{1,255}", name):
+                raise self.wrong(path, "expected the name of a NATS service: letters, digits, - and _")
+            yield name
 
 
 def load_inventory(inventory: Path | None, profile: str | None, *, none: bool) -> LoadedInventory | None:

@@ -85,6 +85,9 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab"):
     load_balancers: Annotated[
         tuple[Text, ...], Meta(description="Configuration files of nginx, HAProxy, Caddy or Traefik.")
     ] = ()
+    extensions: Annotated[
+        tuple[Text, ...], Meta(description="Names of the NATS services of extensions that must respond.")
+    ] = ()
     thresholds: Annotated[
         dict[str, dict[str, Number]],
         Meta(description="Thresholds of checks by code and name; `checks explain CODE` lists them."),

@@ -44,7 +44,7 @@ from symphony_doctor.model.server import (
     Running,
     Server,
 )
-from symphony_doctor.model.services import ClusterInfo, Ui
+from symphony_doctor.model.services import ClusterInfo, Extension, Ui
 from symphony_doctor.model.stored_copy import StoredCopies
 
 
@@ -93,9 +93,10 @@ class Kind(StrEnum):
     CLUSTER_INFO = "cluster_info"
     CREDENTIALS = "credentials"
     EARLIER = "earlier"
+    EXTENSIONS = "extensions"
 
 
-CLUSTER_KINDS = frozenset({Kind.LOAD_BALANCERS, Kind.CLUSTER_INFO, Kind.CREDENTIALS, Kind.EARLIER})
+CLUSTER_KINDS = frozenset({Kind.LOAD_BALANCERS, Kind.CLUSTER_INFO, Kind.CREDENTIALS, Kind.EXTENSIONS, Kind.EARLIER})
 """The kinds of evidence that belong to no single node."""
 
 ONE_SAMPLE = Missing.of(Reason.ONE_SAMPLE)
@@ -309,6 +310,9 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
 
     listings: tuple[StreamListing, ...] = ()
     """streams that users of ordinary accounts have listed; they are in ``streams`` too"""
+
+    extensions: Evidence[tuple[Extension, ...]] = NOT_ASKED
+    """the services that the inventory expects, with their responses"""
 
     def node(self, name: str) -> Node | None:
         """Return the node of that name."""

@@ -7,7 +7,7 @@ however many they are and however many of their ports are asked.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -187,8 +187,11 @@ class _Network:
         for each in addresses:
             self._finder.search(("advertised", each.text), partial(follow, each))
 
+    def _known_greeting(self, address: Address) -> Awaitable[ServerAnswers] | None:
+        return self._finder.greetings.of(address) if self._tasks.has(("greet", address.text)) else None
+
     async def _ui(self, address: Address) -> None:
-        asking = partial(http.ask, address, self._reading.fingerprint, self._deadline())
+        asking = partial(http.ask, address, self._reading.fingerprint, self._deadline(), self._known_greeting)
         what = f"reading the health from {address.text}"
         ui = await self._do("UI ports", what, self._request.seconds, asking, _itself)
         self.found.append(UiAnswers(address.directory or "", ui, address.client or ""))
@@ -215,7 +218,14 @@ class _Network:
             each and verified(each) for each in signers.users(LIFETIME * (8 if request.is_gentle else 1))
         )
         query = ServerQuery(
-            self._finder, self._files, self._outside, self._tls, self._reading, request.seconds, self._on_answers
+            self._finder,
+            self._files,
+            self._outside,
+            self._tls,
+            self._reading,
+            request.seconds,
+            self._on_answers,
+            request.judging.extensions,
         )
         self.found += await query.run(
             Users(tuple(map(verified, given)), system, symphony, tuple(map(verified, owners)))

@@ -31,7 +31,7 @@ from symphony_doctor.model.server import (
     RouteGreeting,
     Server,
 )
-from symphony_doctor.model.services import ClusterInfo, Ui
+from symphony_doctor.model.services import ClusterInfo, Extension, Ui
 from symphony_doctor.model.stored_copy import StoredCopies
 from symphony_doctor.safety.next_start import configured_system_account
 
@@ -222,6 +222,12 @@ class ServiceAnswer(Struct, frozen=True):
     info: Evidence[ClusterInfo]
 
 
+class ExtensionAnswers(Struct, frozen=True):
+    """The responses of the services that the inventory expects."""
+
+    extensions: Evidence[tuple[Extension, ...]]
+
+
 class GivenCredentials(Struct, frozen=True):
     """The public claims of a credentials file that was given."""
 
@@ -238,6 +244,7 @@ Observation: TypeAlias = (
     | GivenLog
     | UiAnswers
     | ServiceAnswer
+    | ExtensionAnswers
     | GivenCredentials
     | UsedAccess
     | StreamListing
