@@ -6,7 +6,8 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from symphony_doctor.model.evidence import Evidence, Missing, Reason
+from symphony_doctor.model.content_policy import ContentPolicy
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason
 
 NOT_PLACED = Missing.of(Reason.NOT_REQUESTED)
 
@@ -77,14 +78,40 @@ class ProxyListener(Struct, frozen=True):
     expects_proxy_protocol: bool = False
 
 
+class TimeoutSetting(StrEnum):
+    """A setting of nginx, HAProxy or Caddy that ends forwarded connections. Traefik has none."""
+
+    PROXY_READ_TIMEOUT = "proxy_read_timeout"
+    PROXY_TIMEOUT = "proxy_timeout"
+    TUNNEL = "timeout tunnel"
+    CLIENT = "timeout client"
+    SERVER = "timeout server"
+    READ_TIMEOUT = "read_timeout"
+    STREAM_TIMEOUT = "stream_timeout"
+
+
+class ProxyTimeout(Struct, frozen=True):
+    """The ``seconds`` without traffic after which a load balancer closes a connection.
+
+    ``stream_timeout`` also closes a connection with traffic. With ``is_default``, the file does not set the timeout,
+    and ``where`` is the line that forwards.
+    """
+
+    setting: TimeoutSetting
+    seconds: float
+    where: str
+    is_default: bool = False
+
+
 class Forwarding(Struct, frozen=True):
     """A place that forwards traffic to a pool: an nginx ``proxy_pass``, a frontend of HAProxy.
 
     ``title`` is its name for display, such as ``location /ws``. ``obstacles`` block a WebSocket handshake; they matter
     only for a pool of WebSocket ports. With ``needs_tls``, it forwards only TCP clients that begin with a TLS
-    handshake, so the server must expect one. ``wrappers`` are the protocols that it adds, each with its location; they
-    are read for nginx and HAProxy. ``listeners`` are where clients connect; empty if unknown. ``path`` is a URL path
-    that leads here, such as ``/ws``; ``None`` for TCP, and if the file shows none for certain.
+    handshake, so the server must expect one. ``wrappers`` are the protocols that it adds, each with its location.
+    ``listeners`` are where clients connect; empty if unknown. ``path`` is a URL path that leads here, such as ``/ws``;
+    ``None`` for TCP, and if the file shows none for certain. ``timeouts`` end a WebSocket or a TCP connection.
+    ``policies`` are the content security policies that it adds to responses.
     """
 
     title: str
@@ -95,6 +122,8 @@ class Forwarding(Struct, frozen=True):
     wrappers: tuple[tuple[Wrapper, str], ...] = ()
     listeners: tuple[ProxyListener, ...] = ()
     path: str | None = None
+    timeouts: Evidence[tuple[ProxyTimeout, ...]] = NOT_ASKED
+    policies: Evidence[tuple[ContentPolicy, ...]] = NOT_ASKED
 
 
 class Pool(Struct, frozen=True):
