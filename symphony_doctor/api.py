@@ -48,6 +48,7 @@ from symphony_doctor.model.configuration import (
     SymphonyConfig,
 )
 from symphony_doctor.model.container_files import keeps_name
+from symphony_doctor.model.content_policy import ContentPolicy, PolicyDirective, PolicyKeyword, PolicyScope
 from symphony_doctor.model.copies import Copies, Copy, Vote
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
 from symphony_doctor.model.finding import (
@@ -93,7 +94,9 @@ from symphony_doctor.model.load_balancer import (
     Pool,
     PoolServer,
     ProxyListener,
+    ProxyTimeout,
     Service,
+    TimeoutSetting,
     Wrapper,
 )
 from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind, RepeatedLine
@@ -160,7 +163,7 @@ from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling, preflight_unmeasured
 from symphony_doctor.steps.containers import pod_of, start_pod
 
-VERSION = 8
+VERSION = 9
 """The API version. Each addition raises it, and nothing is removed. See docs/writing-a-check.md."""
 
 Hands = ActionIO
@@ -288,6 +291,7 @@ __all__ = [
     "ConfiguredRoute",
     "Consumer",
     "ContainerExit",
+    "ContentPolicy",
     "Copies",
     "Copy",
     "CopyConfiguration",
@@ -352,6 +356,9 @@ __all__ = [
     "Pod",
     "PodMount",
     "PodService",
+    "PolicyDirective",
+    "PolicyKeyword",
+    "PolicyScope",
     "Pool",
     "PoolServer",
     "Port",
@@ -361,6 +368,7 @@ __all__ = [
     "Preloaded",
     "Probe",
     "ProxyListener",
+    "ProxyTimeout",
     "Quorum",
     "RaftLog",
     "ReadLog",
@@ -410,6 +418,7 @@ __all__ = [
     "Subject",
     "SymphonyConfig",
     "Tier",
+    "TimeoutSetting",
     "Token",
     "Ui",
     "UiAnswer",
