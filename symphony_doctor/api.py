@@ -51,6 +51,7 @@ from symphony_doctor.model.container_files import keeps_name
 from symphony_doctor.model.content_policy import ContentPolicy, PolicyDirective, PolicyKeyword, PolicyScope
 from symphony_doctor.model.copies import Copies, Copy, Vote
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
+from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.finding import (
     EvidenceEntry,
     Finding,
@@ -101,6 +102,7 @@ from symphony_doctor.model.load_balancer import (
 )
 from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind, RepeatedLine
 from symphony_doctor.model.names import is_account_key, is_address
+from symphony_doctor.model.oidc import Oidc
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
 from symphony_doctor.model.quorum import Quorum, has_gateways, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
@@ -119,7 +121,7 @@ from symphony_doctor.model.server import (
     Running,
     Server,
 )
-from symphony_doctor.model.services import ClusterInfo, Ui, UiAnswer
+from symphony_doctor.model.services import AdvertisedAddress, ClusterInfo, Extension, Ui, UiAnswer
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.steps import (
     WAIT_HEALTHY,
@@ -273,6 +275,7 @@ __all__ = [
     "AccountFile",
     "Action",
     "ActionIO",
+    "AdvertisedAddress",
     "Affected",
     "AnyStep",
     "Aside",
@@ -306,8 +309,10 @@ __all__ = [
     "Evidence",
     "EvidenceEntry",
     "EvidenceMissing",
+    "Extension",
     "FatalLine",
     "FatalReason",
+    "FileAccess",
     "Finding",
     "Flaw",
     "ForeignServer",
@@ -349,6 +354,7 @@ __all__ = [
     "Node",
     "NodePath",
     "Obstacle",
+    "Oidc",
     "Operation",
     "OperatorIdentity",
     "Pause",
