@@ -25,7 +25,7 @@ AREAS: Final = {
     "Routes": ("RT", "LG004"),
     "Accounts": ("AC", "LG002"),
     "Streams": ("JS", "DL", "CO", "LG003"),
-    "Services": ("UI", "EX"),
+    "Services": ("UI", "EX", "SY", "LB009"),
     "Load balancer": ("LB",),
 }
 """The areas in the order of the report, each with the codes, or beginnings of codes, of its checks."""
