@@ -104,6 +104,7 @@ from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Lo
 from symphony_doctor.model.names import is_account_key, is_address
 from symphony_doctor.model.oidc import Oidc
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
+from symphony_doctor.model.probe import OidcProvider, ProbeBucket, ProbeClient, ProbeResults, ProbeStep
 from symphony_doctor.model.quorum import Quorum, has_gateways, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.scaling_mark import Mark, mark_in
@@ -355,6 +356,7 @@ __all__ = [
     "NodePath",
     "Obstacle",
     "Oidc",
+    "OidcProvider",
     "Operation",
     "OperatorIdentity",
     "Pause",
@@ -373,6 +375,10 @@ __all__ = [
     "Prediction",
     "Preloaded",
     "Probe",
+    "ProbeBucket",
+    "ProbeClient",
+    "ProbeResults",
+    "ProbeStep",
     "ProxyListener",
     "ProxyTimeout",
     "Quorum",
