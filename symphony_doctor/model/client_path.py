@@ -7,6 +7,10 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model.certificate import Certificate
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
+from symphony_doctor.model.server import Greeting
+
 
 class Protocol(StrEnum):
     """What a client speaks at an address."""
@@ -74,3 +78,63 @@ class Stage(StrEnum):
     UPGRADE = "upgrade"
     GREETING = "greeting"
     LOGIN = "login"
+
+
+class PathSource(StrEnum):
+    """How the doctor knows an address."""
+
+    GIVEN = "given"
+    """``--url`` or the inventory"""
+    USUAL = "usual"
+    """the usual path of the WebSocket below a given web address: it may not exist"""
+    PROXY_FILE = "proxy file"
+    NODE = "node"
+    """the WebSocket port of a node"""
+    ADVERTISED = "advertised"
+    """an address that servers hand to their clients"""
+
+
+class ClientPath(Struct, frozen=True):
+    """The result of connecting to an address as a client does.
+
+    ``stage`` is the last stage that was tried, and ``failure`` the reason why it failed; ``None`` if all passed. A
+    load balancer gets several ``attempts``, because each may reach another node. If some are ``failures``, the other
+    fields describe one of these. ``node`` is the node whose own address it is, and ``file`` the load balancer's file
+    that has it. ``origin`` is the Origin header that was sent.
+    """
+
+    source: PathSource
+    protocol: Protocol
+    url: str
+    host: str
+    stage: Stage
+    failure: Missing | None = None
+    node: str = ""
+    file: str = ""
+    origin: str = ""
+    attempts: int = 1
+    failures: int = 0
+    status: int | None = None
+    """the HTTP status"""
+    is_from_server: bool = False
+    """a NATS server sent this status, and not a proxy"""
+    is_redirect_loop: bool = False
+    """the address redirects to itself"""
+    greeting: Greeting | None = None
+    """the greeting of the server that was reached"""
+    is_foreign: bool = False
+    """that server is not a node of this cluster"""
+    certificate: Evidence[Certificate] = NOT_ASKED
+    """the certificate that the address presented"""
+    distrust: Missing | None = None
+    """the reason why the doctor's machine does not accept that certificate"""
+
+    @property
+    def is_public(self) -> bool:
+        """Tell whether it leads through a load balancer."""
+        return self.source not in {PathSource.NODE, PathSource.ADVERTISED}
+
+    @property
+    def is_unreachable(self) -> bool:
+        """Tell whether no connection came about. Clients on other machines may still get one."""
+        return self.failure is not None and self.stage in {Stage.NAME, Stage.TCP}
