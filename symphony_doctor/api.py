@@ -30,6 +30,7 @@ from symphony_doctor.model.action import (
 )
 from symphony_doctor.model.certificate import Certificate, CertificateFile, Port, PortCertificate, RouteTrust, Signer
 from symphony_doctor.model.check import Because, Check, Parameter, RuleFunction, Same
+from symphony_doctor.model.client_path import ClientPath, PathSource, Protocol, Stage
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, HeldStream, Kind, Node
 from symphony_doctor.model.command import (
     EDITOR,
@@ -287,6 +288,7 @@ __all__ = [
     "Certificate",
     "CertificateFile",
     "Check",
+    "ClientPath",
     "Cluster",
     "ClusterInfo",
     "Command",
@@ -359,6 +361,7 @@ __all__ = [
     "OidcProvider",
     "Operation",
     "OperatorIdentity",
+    "PathSource",
     "Pause",
     "Ping",
     "Pod",
@@ -379,6 +382,7 @@ __all__ = [
     "ProbeClient",
     "ProbeResults",
     "ProbeStep",
+    "Protocol",
     "ProxyListener",
     "ProxyTimeout",
     "Quorum",
@@ -414,6 +418,7 @@ __all__ = [
     "Severity",
     "Shortage",
     "Signer",
+    "Stage",
     "Start",
     "State",
     "Step",
