@@ -70,11 +70,13 @@ def certificates(
 
 
 def _of_port(node: Node, port: Port, entries: list[PortCertificate], *, tls: bool | None) -> list[PortCertificate]:
-    seen = {
-        each.certificate.value.digest: each
-        for each in sorted(entries, key=lambda each: (each.live, each.where))
-        if isinstance(each.certificate, Seen)
-    }
+    seen: dict[object, PortCertificate] = {}
+    for each in sorted(entries, key=lambda each: (each.live, each.where)):
+        if isinstance(each.certificate, Seen):
+            certificate = each.certificate.value
+            key = certificate.digest, certificate.chain and certificate.chain.signers
+            same = seen.get(key)
+            seen[key] = each if same is None else replace(each, file=same.file if same.live else same.where)
     if seen:
         return sorted(seen.values(), key=lambda each: (not each.live, each.where))
     listener = node.server.value.listener(port) if isinstance(node.server, Seen) else None

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import FormatError, Position
-from symphony_doctor.model.certificate import Certificate, Signer
+from symphony_doctor.model.certificate import Certificate, Chain, Signer
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -22,16 +28,23 @@ _MOST = 200
 _BEGIN, _END = b"-----BEGIN CERTIFICATE-----", b"-----END CERTIFICATE-----"
 _KEY = lazy_pattern(rb"-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
 
+_MOST_SIGNERS = 10
+"""Certificates of a chain that are followed."""
 
-def parse_der(der: bytes, where: str) -> Certificate:
-    """Return what a certificate says. Raises ``FormatError``."""
+_BLOCK = lazy_pattern(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
+_PUBLIC_POLICIES = "2.23.140.1."
+"""Policies of the CA/Browser Forum. Its rules forbid a root CA to sign the certificate of a server."""
+
+
+def parse_der(der: bytes, where: str, others: Iterable[bytes] | None = None) -> Certificate:
+    """Return the content of a certificate; ``others`` came with it, ``None`` if unknown. Raises ``FormatError``."""
     from cryptography import x509  # noqa: PLC0415 - imported only where there is a certificate
 
     try:
-        return _content(x509.load_der_x509_certificate(der), hashlib.sha256(der).hexdigest())
-    except (
-        ValueError, TypeError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType,
-    ) as error:  # fmt: skip
+        found = x509.load_der_x509_certificate(der)
+        content = _content(found, hashlib.sha256(der).hexdigest())
+        return content if others is None else replace(content, chain=_chain(found, islice(others, _MOST_SIGNERS)))
+    except _errors() as error:
         raise FormatError(Position(where, 1, 1), "a certificate", f"something else ({type(error).__name__})") from None
 
 
@@ -50,23 +63,84 @@ def parse_pem(data: bytes, where: str) -> Certificate:
         der = found.public_bytes(Encoding.DER)
     except (ValueError, x509.InvalidVersion):
         raise FormatError(Position(where, line, 1), "a certificate in PEM", "a damaged block") from None
-    return parse_der(der, where)
+    return parse_der(der, where, _blocks(data[end:]))
 
 
-def parse_signers(data: bytes, where: str) -> tuple[tuple[Signer, ...], tuple[Signer, ...]]:
-    """Return the certificates of a PEM file, and who signed them. Raises ``FormatError``."""
+def parse_signers(data: bytes, where: str) -> tuple[Signer, ...]:
+    """Return the certificates of a PEM file. Raises ``FormatError``."""
+    from cryptography import x509  # noqa: PLC0415
+
+    try:
+        return tuple(map(_signer, x509.load_pem_x509_certificates(data)))
+    except _errors() as error:
+        raise FormatError(Position(where, 1, 1), "certificates", f"something else ({type(error).__name__})") from None
+
+
+def find_signer(data: bytes, wanted: Signer) -> Signer | None:
+    """Return a CA certificate from a PEM file. Only those that contain its key id are parsed: a system has hundreds."""
+    key = bytes.fromhex(wanted.key_id)
+    candidates = _readable(der for der in _blocks(data) if key in der)
+    return next((signer for signer, _ in candidates if signer.matches(wanted)), None)
+
+
+def _errors() -> tuple[type[Exception], ...]:
     from cryptography import x509  # noqa: PLC0415
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
 
-    try:
-        every = x509.load_pem_x509_certificates(data)
-        own = tuple(Signer(_name(each.subject), _key_id(each), each.not_valid_after_utc.timestamp()) for each in every)
-        return own, tuple(Signer(_name(each.issuer), _signing_key_id(each)) for each in every)
-    except (
+    return (
         ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension,
         x509.UnsupportedGeneralNameType,
-    ) as error:  # fmt: skip
-        raise FormatError(Position(where, 1, 1), "certificates", f"something else ({type(error).__name__})") from None
+    )  # fmt: skip
+
+
+def _blocks(data: bytes) -> Iterator[bytes]:
+    for block in _BLOCK.finditer(data):
+        with suppress(ValueError):
+            yield base64.b64decode(block[1])
+
+
+def _readable(certificates: Iterable[bytes]) -> Iterator[tuple[Signer, Signer]]:
+    """Yield each readable certificate with its issuer."""
+    from cryptography import x509  # noqa: PLC0415
+
+    for der in certificates:
+        with suppress(*_errors()):
+            found = x509.load_der_x509_certificate(der)
+            yield _signer(found), _issuer(found)
+
+
+def _chain(found: x509.Certificate, others: Iterable[bytes]) -> Chain:
+    """Follow the issuers through the other certificates, in any order. Those of other CAs do not count."""
+    from cryptography import x509  # noqa: PLC0415
+
+    left = list(_readable(others))
+    signers = [_signer(found) if _is_root(found) else _issuer(found)]
+    for at, wanted in enumerate(signers):  # the list grows while it is read
+        for pair in [pair for pair in left if pair[0].matches(wanted)]:
+            left.remove(pair)
+            signers[at], issuer = pair
+            if not any(map(issuer.matches, signers)):
+                signers.append(issuer)
+    is_public, urls = False, list[str]()
+    for extension in (each.value for each in found.extensions):
+        if isinstance(extension, x509.CertificatePolicies):
+            is_public = any(each.policy_identifier.dotted_string.startswith(_PUBLIC_POLICIES) for each in extension)
+        elif isinstance(extension, x509.AuthorityInformationAccess):
+            method = x509.AuthorityInformationAccessOID.CA_ISSUERS
+            urls = [str(each.access_location.value) for each in extension if each.access_method == method]
+    return Chain(tuple(signers), is_public, next((url[:_LONGEST] for url in urls if url.startswith("http")), ""))
+
+
+def _signer(found: x509.Certificate) -> Signer:
+    return Signer(_name(found.subject), _key_id(found), found.not_valid_after_utc.timestamp(), _is_root(found))
+
+
+def _issuer(found: x509.Certificate) -> Signer:
+    return Signer(_name(found.issuer), _signing_key_id(found))
+
+
+def _is_root(found: x509.Certificate) -> bool:
+    return found.subject == found.issuer and _signing_key_id(found) in {"", _key_id(found)}
 
 
 def _name(name: x509.Name) -> str:

@@ -19,6 +19,37 @@ class Port(StrEnum):
     UI = "ui"
 
 
+class Signer(Struct, frozen=True):
+    """A certificate that signs others: its name, and its key id in hex (empty if unknown).
+
+    ``not_after`` is its expiry in Unix seconds, and ``is_root`` tells whether it signed itself. Both are ``None``
+    unless the certificate itself was read.
+    """
+
+    name: str
+    key_id: str
+    not_after: float | None = None
+    is_root: bool | None = None
+
+    def matches(self, other: Signer) -> bool:
+        """Tell whether both are the same CA: by the name, and by the key id if both have one."""
+        return self.name == other.name and (self.key_id == other.key_id or not self.key_id or not other.key_id)
+
+
+class Chain(Struct, frozen=True):
+    """The CAs above a certificate: its issuer, and then the issuer of each CA certificate that came with it.
+
+    A client must trust one of the ``signers``. ``is_public`` marks a certificate of a public CA, which always needs an
+    intermediate certificate. ``issuer_url`` is where the issuer publishes its own certificate; empty if unknown.
+    """
+
+    signers: tuple[Signer, ...]
+    is_public: bool = False
+    issuer_url: str = ""
+    trusted: Signer | None = None
+    """the signer that ``--tlsca`` or the doctor's system trusts, if there is one"""
+
+
 class Certificate(Struct, frozen=True):
     """A certificate's public content. Times are Unix seconds; ``digest`` is SHA-256 of it, in hex.
 
@@ -34,6 +65,8 @@ class Certificate(Struct, frozen=True):
     not_after: float
     digest: str = ""
     refused_roles: tuple[str, ...] = ()
+    chain: Chain | None = None
+    """``None`` if unknown"""
 
     def is_valid_for(self, host: str) -> bool:
         """Tell whether a client that dials ``host`` accepts the certificate's names; true if they are unknown."""
@@ -44,17 +77,6 @@ class Certificate(Struct, frozen=True):
             return any(_address(name) == address for name in self.names)
         wanted = host.rstrip(".").lower()
         return any(_covers(name.rstrip(".").lower(), wanted) for name in self.names)
-
-
-class Signer(Struct, frozen=True):
-    """A certificate that signs others: its name, and its key id in hex (empty if unknown).
-
-    ``not_after`` is its expiry in Unix seconds, if the certificate itself was read.
-    """
-
-    name: str
-    key_id: str
-    not_after: float | None = None
 
 
 class RouteTrust(Struct, frozen=True):
@@ -75,10 +97,7 @@ class RouteTrust(Struct, frozen=True):
 
     def is_signed_by(self, authority: Signer) -> bool:
         """Tell whether a CA certificate signed the certificate of the node, directly or through others."""
-        return any(
-            authority.name == each.name and (authority.key_id == each.key_id or not authority.key_id or not each.key_id)
-            for each in self.signers
-        )
+        return any(map(authority.matches, self.signers))
 
 
 class PortCertificate(Struct, frozen=True):
@@ -92,6 +111,8 @@ class PortCertificate(Struct, frozen=True):
     where: str
     certificate: Evidence[Certificate]
     live: bool = True
+    file: str = ""
+    """the file in nats.config, if it contains the same certificate and chain as the port presented"""
 
 
 class CertificateFile(Struct, frozen=True):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+import sys
 from functools import cache
 from pathlib import Path
 
@@ -38,8 +39,8 @@ class TlsStream:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = _unverified_context(own).wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
 
-    async def handshake(self) -> bytes:
-        """Return the certificate of the other side in DER. Raises ``OSError`` (``ssl.SSLError`` is one)."""
+    async def handshake(self) -> tuple[bytes, ...]:
+        """Return the certificates of the other side in DER, its own first. Raises ``OSError`` or ``ssl.SSLError``."""
         while True:
             try:
                 self._tls.do_handshake()
@@ -47,7 +48,7 @@ class TlsStream:
                 await self._exchange()
             else:
                 await self._send()
-                return self._tls.getpeercert(binary_form=True) or b""
+                return presented_chain(self._tls)
 
     async def readline(self, limit: int) -> bytes:
         """Return the first line that is said inside, or what there is of it when the connection ends."""
@@ -74,6 +75,15 @@ class TlsStream:
         await self._writer.drain()
 
 
+def presented_chain(connection: ssl.SSLObject) -> tuple[bytes, ...]:
+    """Return the certificates that the other side has sent, in DER."""
+    if sys.version_info >= (3, 13):
+        return tuple(connection.get_unverified_chain())
+    # the same method is private in Python 3.10 to 3.12
+    chain = connection._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
+    return tuple(ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in chain or ())
+
+
 @cache
 def _unverified_context(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -88,10 +98,10 @@ def _unverified_context(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
     return context
 
 
-def parse_certificate(der: bytes, where: str) -> Evidence[Certificate]:
-    """Return the content of a certificate that was shown at ``where``."""
+def parse_certificate(chain: tuple[bytes, ...], where: str) -> Evidence[Certificate]:
+    """Return the content of the certificate that a port presented, with its chain."""
     try:
-        return Seen(parse_der(der, where), where)
+        return Seen(parse_der(chain[0] if chain else b"", where, chain[1:]), where)
     except FormatError as error:
         return Missing.of(Reason.INVALID, where, str(error))
 

@@ -39,9 +39,9 @@ def read_route_trust(
     if isinstance(shown, Missing) or isinstance(accepted, Missing):
         return None
     try:
-        own, signers = parse_signers(shown.value, str(certificate))
-        known, _ = parse_signers(accepted.value, str(authorities))
-        return RouteTrust(str(certificate), (*own[:1], *signers), str(authorities), known)
+        own, chain = parse_signers(shown.value, str(certificate)), parse_pem(shown.value, str(certificate)).chain
+        known = parse_signers(accepted.value, str(authorities))
+        return RouteTrust(str(certificate), (*own[:1], *(chain.signers if chain else ())), str(authorities), known)
     except FormatError:
         return None  # another check reports a certificate that cannot be read
 
