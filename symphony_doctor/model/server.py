@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from symphony_doctor.model.certificate import Port
+from symphony_doctor.model.closed_connections import ClientConnection
 from symphony_doctor.model.identity import Token
 
 
@@ -109,6 +110,8 @@ class Server(Struct, frozen=True):
     """JWTs of accounts that it has deleted since its start, of those that other servers have; ``None`` if unknown"""
     raft_logs: tuple[RaftLog, ...] | None = None
     """the largest logs in the accounts that have written the most; ``None`` if unknown"""
+    recent_connections: tuple[ClientConnection, ...] | None = None
+    """closed and open connections of the addresses that had failed or long ones; ``None`` if unknown"""
 
     def listener(self, port: Port) -> Listener | None:
         """Return the listener of that port; ``None`` if the server has none."""

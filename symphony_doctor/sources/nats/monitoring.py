@@ -180,18 +180,37 @@ class Healthz(msgspec.Struct):
     errors: tuple[_Problem, ...] | None = ()
 
 
-class _ClosedConnection(msgspec.Struct):
+class ConnzEntry(msgspec.Struct):
+    """One connection of CONNZ."""
+
+    cid: Whole = 0
+    kind: str = ""
+    type: str = ""
     ip: str = ""
+    lang: str = ""
+    start: Time | None = None
+    last_activity: Time | None = None
     name: str = ""
     reason: str = ""
     stop: Time | None = None
     jwt: str = ""
 
+    @property
+    def has_connect(self) -> bool:
+        """Tell whether the client has sent a CONNECT. Every client library names its language there."""
+        return bool(self.lang or self.name or self.jwt)
+
+    @property
+    def is_not_nats(self) -> bool:
+        """Tell whether other bytes came first. A server that requires a login takes them for a failed one."""
+        return not self.has_connect and self.reason in {"Authentication Failure", "Protocol Violation", "Parse Error"}
+
 
 class Connz(msgspec.Struct):
-    """CONNZ of closed connections."""
+    """CONNZ."""
 
-    connections: tuple[_ClosedConnection, ...] | None = ()
+    connections: tuple[ConnzEntry, ...] | None = ()
+    now: Time | None = None
 
 
 class _RaftPeer(msgspec.Struct):
@@ -370,7 +389,7 @@ def lost_clients(
     """
     found: dict[tuple[str, str, str, str], LostClient] = {}
     for each in connz.connections or ():
-        if each.reason not in LOSSES or each.name == own or each.stop is None:
+        if each.reason not in LOSSES or each.name == own or each.stop is None or each.is_not_nats:
             continue
         token = read_token(each.jwt) if each.jwt else None
         user = token if isinstance(token, Token) else None

@@ -12,12 +12,13 @@ from typing import Any, Protocol, TypeVar
 from msgspec.structs import replace
 
 from symphony_doctor.formats.secrets.find import mask
+from symphony_doctor.model.closed_connections import ClientConnection
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, JetStream, MetaGroup, Responder
 from symphony_doctor.model.server import Health, LostClient, RaftLog, Route, Server
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.partial_read import partly
-from symphony_doctor.sources.nats import jsz, responders
+from symphony_doctor.sources.nats import closed, jsz, responders
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.sources.nats.session import KnownConfigs
@@ -36,9 +37,6 @@ MOST_CONSUMERS = 10_000
 """Consumers that one server is asked about: they take it 0.3 s and 6 MB."""
 
 
-MOST_CLOSED = 100
-"""Connections that were closed last, of the 10,000 that a server remembers: each comes with the JWT of its client."""
-
 MOST_LOGS = 4
 """Accounts whose Raft groups a server is asked about, and logs that are kept of them."""
 
@@ -49,7 +47,6 @@ _Selection = dict[str, Any]
 """The options of JSZ that choose the accounts of one page."""
 
 _ALL = 2**31 - 1
-_CLOSED = 1
 _USUAL_MESSAGE = 1024
 _MOST_HEALTH_CHECKS = 3
 _APPLIES_WITHIN = 2.0
@@ -103,15 +100,17 @@ async def ask(
         tell(ServerAnswers("", server=found[0], routes=found[1]))
         return found
 
-    (server, routes), meta_group, health, clients, services, jetstream = await asyncio.gather(
+    (server, routes), meta_group, health, (clients, history), services, jetstream = await asyncio.gather(
         itself(),
         _meta_group(way, server_id, deadline),
         _health(way, server_id, reading.pacer, deadline),
-        _lost_clients(way, server_id, reading, deadline),
+        _closed_connections(way, server_id, reading, deadline),
         _responders(way, server_id, reading.pacer, deadline),
         # last, as a server answers one question after the other, and this is the long one
         _current_jetstream(way, server_id, reading, deadline, who or f"server {server_id[:8]}"),
     )
+    if isinstance(server, Seen):
+        server = replace(server, value=replace(server.value, recent_connections=history))
     if isinstance(jetstream, Seen):
         jetstream = replace(jetstream, value=replace(jetstream.value, responders=services))
     if isinstance(server, Seen) and isinstance(jetstream, Seen):
@@ -139,15 +138,18 @@ async def _health(way: Way, server_id: str, pacer: Pacer, deadline: Deadline) ->
     return Missing.of(Reason.REQUEST_TIMED_OUT, "HEALTHZ")
 
 
-async def _lost_clients(
+async def _closed_connections(
     way: Way, server_id: str, reading: Reading, deadline: Deadline
-) -> Evidence[tuple[LostClient, ...]]:
-    def understand(connz: answers.Connz) -> tuple[LostClient, ...]:
-        return answers.lost_clients(connz, reading.token, partial(mask, fingerprint=reading.fingerprint), OWN_NAME)
+) -> tuple[Evidence[tuple[LostClient, ...]], tuple[ClientConnection, ...] | None]:
+    async def request(name: str, options: dict[str, Any]) -> Evidence[answers.Connz]:
+        async with reading.pacer.round(("CONNZ", name)):
+            return await way.ask(server_id, "CONNZ", answers.Connz, _itself, deadline, is_recorded=False, **options)
 
-    options: dict[str, bool | int | str] = {"state": _CLOSED, "sort": "stop", "limit": MOST_CLOSED}
-    async with reading.pacer.round("CONNZ"):
-        return await way.ask(server_id, "CONNZ", answers.Connz, understand, deadline, is_recorded=False, **options)
+    first = await closed.last_closed(request)
+    if isinstance(first, Missing):
+        return first, None
+    lost = answers.lost_clients(first.value, reading.token, partial(mask, fingerprint=reading.fingerprint), OWN_NAME)
+    return Seen(lost, first.where), await closed.history(request, first.value)
 
 
 async def _responders(way: Way, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[tuple[Responder, ...]]:
