@@ -28,7 +28,15 @@ from symphony_doctor.model.action import (
     RepairUncertain,
     Step,
 )
-from symphony_doctor.model.certificate import Certificate, CertificateFile, Port, PortCertificate, RouteTrust, Signer
+from symphony_doctor.model.certificate import (
+    Certificate,
+    CertificateFile,
+    Chain,
+    Port,
+    PortCertificate,
+    RouteTrust,
+    Signer,
+)
 from symphony_doctor.model.check import Because, Check, Parameter, RuleFunction, Same
 from symphony_doctor.model.client_path import ClientPath, PathSource, Protocol, Stage
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, HeldStream, Kind, Node
@@ -287,6 +295,7 @@ __all__ = [
     "ByHand",
     "Certificate",
     "CertificateFile",
+    "Chain",
     "Check",
     "ClientPath",
     "Cluster",
