@@ -39,6 +39,7 @@ from symphony_doctor.model.certificate import (
 )
 from symphony_doctor.model.check import Because, Check, Parameter, RuleFunction, Same
 from symphony_doctor.model.client_path import ClientPath, PathSource, Protocol, Stage
+from symphony_doctor.model.closed_connections import ClientConnection, Ending
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, HeldStream, Kind, Node
 from symphony_doctor.model.command import (
     EDITOR,
@@ -297,6 +298,7 @@ __all__ = [
     "CertificateFile",
     "Chain",
     "Check",
+    "ClientConnection",
     "ClientPath",
     "Cluster",
     "ClusterInfo",
@@ -318,6 +320,7 @@ __all__ = [
     "Disk",
     "Doctor",
     "Edit",
+    "Ending",
     "Evidence",
     "EvidenceEntry",
     "EvidenceMissing",
