@@ -163,6 +163,7 @@ from symphony_doctor.model.steps import (
 )
 from symphony_doctor.model.stored_copy import Affected, BlockDamage, DamageKind, StoredCopies, StoredCopy
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.safety.chains import IncompleteChain, incomplete_chains
 from symphony_doctor.safety.next_start import (
     SeparatingSetting,
     cannot_start,
@@ -338,6 +339,7 @@ __all__ = [
     "Hands",
     "Health",
     "HeldStream",
+    "IncompleteChain",
     "IngressRoute",
     "Inspect",
     "Instance",
@@ -467,6 +469,7 @@ __all__ = [
     "groups",
     "has_gateways",
     "held_streams",
+    "incomplete_chains",
     "is_account_key",
     "is_address",
     "join_names",
