@@ -1,7 +1,7 @@
 """Load balancing in a Caddyfile: each ``reverse_proxy``, and each ``proxy`` of the layer4 plugin.
 
-Caddy passes WebSocket handshakes on by itself. Snippets are read where they are defined; what ``import`` names in other
-files is not.
+Caddy passes WebSocket handshakes on by itself. Snippets are read where they are imported, or else where they are
+defined. Other files that ``import`` names are not read.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.host_port import host_port
-from symphony_doctor.formats.proxies import caddy_listeners
-from symphony_doctor.formats.proxies.caddy_tree import Line, parse_tree
+from symphony_doctor.formats.proxies import caddy_listeners, caddy_settings
+from symphony_doctor.formats.proxies.caddy_tree import Line, parse_tree, with_snippets
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer, ProxyListener
 
@@ -34,16 +34,17 @@ class _Scope(Struct, frozen=True):
     listeners: tuple[ProxyListener, ...]
     path: str | None = "/"
     layer: Layer = Layer.HTTP
+    blocks: tuple[Line, ...] = ()
 
 
 def is_caddyfile(data: bytes) -> bool:
-    """Tell a Caddyfile from a configuration of nginx: its directives end with their line."""
-    return _PROXY.search(data) is not None and b";\n" not in data
+    """Tell a Caddyfile from a configuration of nginx, which has no such directive."""
+    return _PROXY.search(data) is not None
 
 
 def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
     """Read a Caddyfile. Raises ``FormatError`` with file and line."""
-    tree = parse_tree(data, path)
+    tree = with_snippets(parse_tree(data, path), path)
     options = next((each for each in tree if not each.words), Line((), 1))
     rest = [each for each in tree if each.words and each.name != "import" and not each.name.startswith("(")]
     # the only site of a file needs no braces
@@ -57,6 +58,7 @@ def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
 
 
 def _pools(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> Iterator[Pool]:
+    scope = replace(scope, blocks=(*(scope.blocks or (scope.site,)), line) if line is not scope.site else (line,))
     if line is not scope.site:
         scope = replace(scope, path=caddy_listeners.path_within(line, scope.site, scope.path, show))
     if line.name == "reverse_proxy" or (line.name == "proxy" and scope.layer is Layer.TCP):
@@ -76,7 +78,7 @@ def _pool(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> P
     for each in line.block or ():
         match each.name:
             case "to" | "upstream":
-                written += [(word, each.number) for word in each.words[1:]]
+                written += [(word, one.number) for one in (each, *each.named("dial")) for word in one.words[1:]]
             case "dynamic":
                 open_ended = f"{path}:{each.number}: Caddy discovers its servers at run time"
             case "lb_policy":
@@ -90,7 +92,17 @@ def _pool(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> P
         open_ended = f"{where}: a server address contains a variable"
     servers = tuple(_server(word, f"{path}:{number}", show) for word, number in written if "{" not in word)
     title = f"reverse_proxy of {show(scope.title)}" if scope.title else "reverse_proxy"
-    forwarding = Forwarding(title, where, scope.layer, Seen((), where), listeners=scope.listeners, path=scope.path)
+    forwarding = Forwarding(
+        title,
+        where,
+        scope.layer,
+        Seen((), where),
+        wrappers=caddy_settings.wrappers(line, path),
+        listeners=scope.listeners,
+        path=scope.path,
+        timeouts=caddy_settings.timeouts(line, path),
+        policies=caddy_settings.policies(scope.blocks, path, show),
+    )
     return Pool(title, where, True, servers, policy, (forwarding,), open_ended)  # noqa: FBT003 - as the class has it
 
 

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-import shlex
+import re
 from collections.abc import Iterator
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.position import FormatError, Position
 
 _DEPTH: Final = 50
+_MOST_LINES: Final = 600_000
+"""Lines with all imports expanded; more than a file without imports can have."""
+
+_TOKEN: Final = re.compile(r'\\?\n|#.*|"(?:[^"\\]|\\[\s\S])*+"|`[^`]*`|["`]|\S+')
 
 
 class Line(Struct, frozen=True):
@@ -32,19 +37,46 @@ class Line(Struct, frozen=True):
 
 def parse_tree(data: bytes, path: str) -> tuple[Line, ...]:
     """Parse a Caddyfile. Raises ``FormatError`` with file and line."""
-    lines = [_words(raw, path, at) for at, raw in enumerate(data.decode("utf-8", "replace").splitlines(), 1)]
-    return _block(iter(enumerate(lines, 1)), path, 0)
+    return _block(_lines(data.decode("utf-8", "replace"), path), path, 0)
 
 
-def _words(raw: str, path: str, number: int) -> tuple[str, ...]:
-    reader = shlex.shlex(raw, posix=True, punctuation_chars="")
-    reader.whitespace_split, reader.quotes, reader.escape, reader.commenters = True, '"`', "", ""
-    try:
-        words = list(reader)
-    except ValueError:
-        raise FormatError(Position(path, number, 1), "the closing quote", "the end of the line") from None
-    comment = next((at for at, word in enumerate(words) if word.startswith("#")), len(words))
-    return tuple(words[:comment])
+def with_snippets(tree: tuple[Line, ...], path: str) -> tuple[Line, ...]:
+    """Put each snippet where it is imported. Raises ``FormatError`` if snippets import each other without end."""
+    snippets = {each.name[1:-1]: each for each in tree if each.name.startswith("(")}
+    used: set[str] = set()
+    left = _MOST_LINES
+
+    def expand(block: tuple[Line, ...], depth: int) -> Iterator[Line]:
+        nonlocal left
+        for line in block:
+            left -= 1
+            if left < 0 or depth > 2 * _DEPTH:
+                raise FormatError(Position(path, line.number, 1), "imports of a limited size", "more")
+            name = "".join(line.words[1:2])
+            if line.name == "import" and name in snippets:
+                used.add(f"({name})")
+                yield from expand(snippets[name].block or (), depth + 1)
+            else:
+                yield replace(line, block=tuple(expand(line.block, depth + 1))) if line.block else line
+
+    expanded = tuple(expand(tree, 0))
+    return tuple(each for each in expanded if each.name not in used)
+
+
+def _lines(text: str, path: str) -> Iterator[tuple[int, tuple[str, ...]]]:
+    """Yield the words of each line with its number. A word in quotes can span lines."""
+    words: list[str] = []
+    first = number = 1
+    for token in _TOKEN.findall(f"{text}\n"):
+        is_quoted = token[0] in '"`'
+        if is_quoted and len(token) == 1:
+            raise FormatError(Position(path, number, 1), "the closing quote", "the end of the file")
+        number += token.count("\n")
+        if token == "\n":  # noqa: S105 - no secret
+            yield first, tuple(words)
+            words, first = [], number
+        elif not token.startswith(("#", "\\\n")):
+            words.append(token[1:-1] if is_quoted else token)
 
 
 def _block(lines: Iterator[tuple[int, tuple[str, ...]]], path: str, depth: int) -> tuple[Line, ...]:

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from symphony_doctor.formats.host_port import host_port
+from symphony_doctor.formats.proxies import haproxy_settings
 from symphony_doctor.formats.proxies.haproxy_listeners import FAMILY, entrance
 from symphony_doctor.formats.proxies.haproxy_sections import Line, Section, parse_sections
 from symphony_doctor.formats.proxies.nginx_handshake import header_value
@@ -24,6 +25,7 @@ _HOP_BY_HOP: Final = frozenset({"upgrade", "connection"})
 _OF_REQUEST: Final = re.compile(
     r"[\w-]*%?\[(?:(?:req|ssl_fc|hdr|src|dst|path|url|var|base|lower|map)[\w.]*(?:\([\w./-]*\))?,?)+\][\w-]*"
 )
+_SEND_PROXY: Final = frozenset({"send-proxy", "send-proxy-v2", "send-proxy-v2-ssl", "send-proxy-v2-ssl-cn"})
 _CONDITIONS: Final = frozenset({"if", "unless"})
 _unknown: Final = partial(Missing.of, Reason.UNDECIDED)
 
@@ -157,6 +159,7 @@ class _Reader:
     def _forwarding(self, front: Section, back: Section, layer: Layer) -> Forwarding:
         title = f"{front.keyword} {self.show(front.name)}"
         lines = [*front.lines] if front is back else [*front.lines, *back.lines]
+        responses = tuple(dict.fromkeys((*self._lines(back), *self._lines(front))))
         listeners, path = entrance(front, back.name, self.certificate_base, self.show)
         return Forwarding(
             title,
@@ -166,18 +169,20 @@ class _Reader:
             wrappers=tuple(self._wrappers(back)),
             listeners=listeners,
             path=path if layer is Layer.HTTP else None,
+            timeouts=haproxy_settings.timeouts(self._lines(front), self._lines(back), back.where),
+            policies=haproxy_settings.policies(responses, front.where, self.show),
         )
 
     def _wrappers(self, section: Section) -> Iterator[tuple[Wrapper, str]]:
         """Give what the servers of a backend get first; one line can switch it off again."""
         shared = [word for line in self._lines(section) if line.starts("default-server") for word in line.words[1:]]
         for wrapper, words, off in (
-            (Wrapper.TLS, {"ssl"}, "no-ssl"),
-            (Wrapper.PROXY, {"send-proxy", "send-proxy-v2"}, "no-send-proxy"),
+            (Wrapper.TLS, {"ssl"}, {"no-ssl"}),
+            (Wrapper.PROXY, _SEND_PROXY, {f"no-{word}" for word in _SEND_PROXY}),
         ):
             for line in section.lines:
                 options = {*shared, *line.words[3:]} if line.starts("server") else set()
-                if words & options and off not in options:
+                if words & options and not off & options:
                     yield wrapper, line.where
                     break
 

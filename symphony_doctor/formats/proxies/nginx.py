@@ -18,10 +18,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.proxies import nginx_inherited
 from symphony_doctor.formats.proxies.nginx_handshake import Level, obstacles
 from symphony_doctor.formats.proxies.nginx_listeners import Servers, path_within
 from symphony_doctor.formats.proxies.nginx_tree import Directive, ReadInclude, parse_tree
 from symphony_doctor.formats.proxies.nginx_variables import Maps, Values, is_of_the_client
+from symphony_doctor.formats.proxies.timeouts import Timeouts
 from symphony_doctor.formats.secrets.harmless import Unlisted
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import (
@@ -32,6 +34,7 @@ from symphony_doctor.model.load_balancer import (
     Pool,
     PoolServer,
     ProxyListener,
+    TimeoutSetting,
     Wrapper,
 )
 
@@ -45,6 +48,7 @@ _IS_KEY: Final = re.compile(r"(?:\$\w+|\$\{\w+\}|[^\w$]{1,3})+")
 """The key of a ``hash`` that is made of variables alone."""
 
 _PORTS: Final = {"http": 80, "https": 443}
+_IDLE: Final = {Layer.HTTP: TimeoutSetting.PROXY_READ_TIMEOUT, Layer.TCP: TimeoutSetting.PROXY_TIMEOUT}
 _NONE: Final = Missing.of(Reason.NO_AFFINITY, detail="no ip_hash, hash or sticky")
 _NO_HANDSHAKE: Final[Seen[tuple[Obstacle, ...]]] = Seen((), "")
 
@@ -100,6 +104,8 @@ class _Scope(Struct, frozen=True):
     listeners: tuple[ProxyListener, ...] = ()
     path: str | None = None
     wrappers: _Wrappers = ()
+    timeouts: Timeouts | None = None
+    header_lines: tuple[Directive, ...] = ()
 
 
 class _Reader:
@@ -126,10 +132,14 @@ class _Reader:
                     self._upstream(each, layer)
         self._http(self.http, _Scope(Level(), {}))
         streams = Servers(self.stream, self.show)
+        shared = nginx_inherited.timeouts_within(self.stream, _IDLE[Layer.TCP], None)
         for server in self.stream:
             inside = server.block or () if server.name == "server" else ()
             wrappers = _wrappers((*self.stream, *inside))
-            scope = _Scope(None, self._set({}, inside), listeners=streams.listeners(server), wrappers=wrappers)
+            timeouts = nginx_inherited.timeouts_within(inside, _IDLE[Layer.TCP], shared)
+            scope = _Scope(
+                None, self._set({}, inside), listeners=streams.listeners(server), wrappers=wrappers, timeouts=timeouts
+            )
             for each in inside:
                 if each.name == "proxy_pass":
                     self._forward(each, f"stream server {_listens(server)}", scope)
@@ -225,7 +235,13 @@ class _Reader:
 
     def _http(self, block: Iterable[Directive], outer: _Scope) -> None:
         every = tuple(block)
-        scope = replace(outer, level=(outer.level or Level()).within(every), values=self._set(outer.values, every))
+        scope = replace(
+            outer,
+            level=(outer.level or Level()).within(every),
+            values=self._set(outer.values, every),
+            timeouts=nginx_inherited.timeouts_within(every, _IDLE[Layer.HTTP], outer.timeouts),
+            header_lines=nginx_inherited.policy_lines(every, outer.header_lines),
+        )
         for each in every:
             if each.name == "server" and each.block is not None:
                 listeners = self.servers.listeners(each)
@@ -265,10 +281,27 @@ class _Reader:
             return
         handshake = obstacles(level, directive.where, self.maps, self.show) if level is not None else _NO_HANDSHAKE
         forwarding = Forwarding(
-            title, directive.where, layer, handshake, wrappers=wrappers, listeners=scope.listeners, path=scope.path
+            title,
+            directive.where,
+            layer,
+            handshake,
+            wrappers=wrappers,
+            listeners=scope.listeners,
+            path=scope.path,
+            timeouts=scope.timeouts or nginx_inherited.default_timeout(_IDLE[layer], directive.where),
+            policies=nginx_inherited.policies(
+                scope.header_lines, partial(self._expand, scope), directive.where, self.show
+            ),
         )
         draft = self.drafts.get((layer, target.lower())) or self._single(target, default, layer, directive.where)
         draft.used_by.append(forwarding)
+
+    def _expand(self, scope: _Scope, text: str) -> str:
+        """Replace the variables in the value of a header, if they can have only one value."""
+        names = {name for each in scope.listeners for name in each.names}
+        own = dict.fromkeys(("host", "server_name"), tuple(names)) if len(names) == 1 else {}
+        found = self.maps.possible(text, {**own, **scope.values}) or ()
+        return found[0] if len(found) == 1 else text
 
     def _single(self, target: str, default: int | None, layer: Layer, where: str) -> _Draft:
         split = host_port(target, default) if not target.startswith("unix:") else None

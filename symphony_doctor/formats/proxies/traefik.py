@@ -1,6 +1,7 @@
 """Load balancing in a dynamic configuration of Traefik, in YAML or TOML: services with their servers, and routers.
 
-Traefik passes WebSocket handshakes on by itself. Labels of containers lead to the same: see ``traefik_labels``.
+Traefik passes WebSocket handshakes on by itself, and its timeouts do not apply to an established WebSocket or TCP
+connection. Labels of containers lead to the same: see ``traefik_labels``.
 """
 
 from __future__ import annotations
@@ -8,10 +9,14 @@ from __future__ import annotations
 import re
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.proxies import traefik_settings
 from symphony_doctor.formats.proxies.traefik_listeners import EntryPoint, entrance, entry_points
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer
@@ -21,12 +26,13 @@ _BEGINS: Final = re.compile(
     rb"^(?:(?:http|tcp|udp|tls|entryPoints|providers|certificatesResolvers)\s*:|\[\[?(?:http|tcp|udp|entryPoints)\b)",
     re.MULTILINE,
 )
+_POLICY: Final = re.compile("content-?security-?policy", re.IGNORECASE)
 _URL: Final = re.compile(r"(https?|h2c)://([^/?#]+).*")
 
 
 def is_traefik(data: bytes) -> bool:
     """Tell a configuration of Traefik by its sections at the top level."""
-    return _BEGINS.search(data) is not None and b";\n" not in data
+    return _BEGINS.search(data) is not None
 
 
 def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
@@ -42,7 +48,7 @@ def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
     found = [
         pool
         for layer, section in sections.items()
-        for pool in pools(section, layer, points, lambda _, word: _place(text, word, path), show)
+        for pool in pools(section, layer, points, partial(_place, text, path), show)
     ]
     return Balancing(PROGRAM, tuple(found))
 
@@ -68,7 +74,7 @@ def pools(
     place: Callable[[str, str], str],
     show: Callable[[str], str],
 ) -> Iterator[Pool]:
-    """Yield the services of a section; ``place`` returns the line of a name among services, routers or servers."""
+    """Yield the services of a section; ``place`` returns the line of a name in a group, such as ``routers``."""
     routers = {str(name): _map(each) for name, each in _map(section.get("routers")).items()}
     for name, service in _map(section.get("services")).items():
         balancer = _map(_map(service).get("loadBalancer"))
@@ -80,8 +86,17 @@ def pools(
         if not written:
             continue
         where = place("services", str(name))
+        wrappers = tuple(
+            (each, place("wrappers", word)) for each, word in traefik_settings.wrappers(balancer, section, layer)
+        )
         users = [
-            _forwarding(f"router {show(router)}", each, layer, points, place("routers", router), show)
+            replace(
+                _forwarding(f"router {show(router)}", each, layer, points, place("routers", router), show),
+                wrappers=wrappers,
+                policies=traefik_settings.policies(
+                    each, section, partial(place, "middlewares"), place("routers", router), show
+                ),
+            )
             for router, each in routers.items()
             if isinstance(service_of := each.get("service"), str) and service_of.partition("@")[0] == name
         ]
@@ -110,7 +125,16 @@ def _forwarding(
     show: Callable[[str], str],
 ) -> Forwarding:
     listeners, path = entrance(router, layer, points, where, show)
-    return Forwarding(title, where, layer, Seen((), where), _needs_tls(layer, router), listeners=listeners, path=path)
+    return Forwarding(
+        title,
+        where,
+        layer,
+        Seen((), where),
+        _needs_tls(layer, router),
+        listeners=listeners,
+        path=path,
+        timeouts=Seen((), where),
+    )
 
 
 def _as_options(points: object) -> Iterator[str]:
@@ -144,7 +168,11 @@ def _server(written: str, where: str, show: Callable[[str], str]) -> PoolServer:
     return PoolServer(show(address), split[0] if split else None, split[1] if split else None, where)
 
 
-def _place(text: str, word: str, path: str) -> str:
+def _place(text: str, path: str, group: str, word: str) -> str:
     """Return the line where a word stands first; neither format tells the places of its values."""
     at = text.find(word)
+    if group == "middlewares":
+        header = re.search(rf"\b{re.escape(word)}(?:\s*:|\.headers)", text, re.IGNORECASE)
+        policy = _POLICY.search(text, header.end() if header else 0)
+        at = policy.start() if policy else at
     return f"{path}:{text.count(chr(10), 0, at) + 1 if at >= 0 else 1}"

@@ -10,13 +10,15 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.position import FormatError, Position
 from symphony_doctor.formats.proxies import traefik
+from symphony_doctor.formats.proxies.content_policy import HEADER
 from symphony_doctor.formats.proxies.listeners import bind_address
 from symphony_doctor.formats.proxies.nginx_tree import ReadInclude
 from symphony_doctor.formats.proxies.traefik_listeners import EntryPoint, entry_points
@@ -28,6 +30,7 @@ PROGRAM: Final = "Traefik labels"
 
 _BEGINS: Final = re.compile(rb"^(?:services|include)\s*:", re.MULTILINE)
 _OPTION: Final = re.compile(r"traefik\.(http|tcp)\.(routers|services)\.([^.]+)\.(.+)", re.IGNORECASE)
+_MIDDLEWARE: Final = re.compile(r"traefik\.http\.middlewares\.([^.]+)\.(.+)")
 _PORT: Final = "loadbalancer.server.port"
 _EXPOSED: Final = re.compile(r"providers\.(?:docker|swarm)\.exposedbydefault=(\w+)", re.IGNORECASE)
 _TRUE: Final = frozenset({"1", "t", "true"})
@@ -41,6 +44,7 @@ class _Server(Struct, frozen=True):
     options: frozenset[tuple[str, str]]
     unused: str
     has_port: bool
+    tls: bool
 
 
 class _Router(Struct, frozen=True):
@@ -53,7 +57,7 @@ class _Router(Struct, frozen=True):
 
 def is_compose(data: bytes) -> bool:
     """Tell a Compose file by its sections at the top level."""
-    return _BEGINS.search(data) is not None and b";\n" not in data
+    return _BEGINS.search(data) is not None
 
 
 def parse(data: bytes, path: str, read_include: ReadInclude, show: Callable[[str], str]) -> Balancing:
@@ -91,7 +95,10 @@ class _Labels:
         exposed = _EXPOSED.search(words)
         self.needs_enabling = exposed is not None and exposed[1].lower() not in _TRUE
         self.points = {name: point for each in project.services for name, point in _published(each)}
+        self.middlewares: dict[str, dict[str, Any]] = {}
+        self.middleware_places: dict[tuple[str, str], str] = {}
         for service in project.services:
+            self._add_middlewares(service)
             self._add(service)
 
     def pools(self, layer: Layer, show: Callable[[str], str]) -> Iterator[Pool]:
@@ -103,15 +110,18 @@ class _Labels:
             options = dict(servers[0].options)
             known = [each for each in servers if each.has_port]
             balancer = {
-                "servers": [{"url": each.address} for each in known or servers],
+                "servers": [{"url": each.address, "tls": each.tls} for each in known or servers],
                 "sticky": {"cookie": {}} if _is_sticky(options) else {},
                 "strategy": options.get("loadbalancer.strategy", ""),
             }
-            places = {("routers", router): where for router, where in routers.items()}
+            if any(option.startswith("loadbalancer.proxyprotocol") for option in options):
+                balancer["proxyProtocol"] = {}
+            places = defaultdict(partial(str, servers[0].where), self.middleware_places)
+            places |= {("routers", router): where for router, where in routers.items()}
             places |= {("servers", each.address): each.where for each in reversed(servers)}
-            places["services", name] = servers[0].where
             section = {
                 "services": {name: {"loadBalancer": balancer}},
+                "middlewares": self.middlewares,
                 "routers": {router: self._router(layer, router, name) for router in routers},
             }
             unlabelled = f"{servers[0].where}: only the image sets the port of the service"
@@ -130,8 +140,8 @@ class _Labels:
         options = dict(self.routers[layer, name][0].options)
         has_tls = options.get("tls", "").lower() in _TRUE or any(option.startswith("tls.") for option in options)
         tls = {"tls": {"passthrough": options.get("tls.passthrough", "")}} if has_tls else {}
-        points = options.get("entrypoints", "").replace(",", " ").split()
-        return {"service": service, "rule": options.get("rule", ""), "entryPoints": points, **tls}
+        lists = {key: _listed(options.get(key.lower(), "")) for key in ("entryPoints", "middlewares")}
+        return {"service": service, "rule": options.get("rule", ""), **lists, **tls}
 
     def _routers_to(self, layer: Layer, service: str) -> tuple[dict[str, str], str]:
         """Return the routers to a service, each with its line, and why Traefik ignores them if it does so with all."""
@@ -149,6 +159,17 @@ class _Labels:
                 continue
             ignored[name] = every[0].where
         return (used, "") if used else (ignored, why)
+
+    def _add_middlewares(self, service: compose_file.Service) -> None:
+        """Note the middlewares of a container, as a file has them. Routers of all containers can use them."""
+        for label, value in service.labels:
+            if match := _MIDDLEWARE.fullmatch(label.lower()):
+                middleware = self.middlewares.setdefault(match[1], {})
+                if match[2] == "chain.middlewares":
+                    middleware["chain"] = {"middlewares": _listed(value)}
+                elif match[2] in {"headers.contentsecuritypolicy", f"headers.customresponseheaders.{HEADER}"}:
+                    middleware["headers"] = {"contentSecurityPolicy": value}
+                    self.middleware_places.setdefault(("middlewares", match[1]), self._place(service.name, label))
 
     def _add(self, service: compose_file.Service) -> None:
         labels = {name.lower(): value for name, value in service.labels}
@@ -172,7 +193,11 @@ class _Labels:
                 others = frozenset((key, value) for key, value in options.items() if ".server." not in key)
                 port = options[_PORT] if _PORT in options else min(service.exposed, default="")
                 address = options.get("loadbalancer.server.url") or f"{service.name}:{port}"
-                self.servers[layer, name].append(_Server(address, where, others, unused, not address.endswith(":")))
+                scheme, flag = (options.get(f"loadbalancer.server.{key}", "").lower() for key in ("scheme", "tls"))
+                tls = scheme == "https" or flag in _TRUE
+                self.servers[layer, name].append(
+                    _Server(address, where, others, unused, not address.endswith(":"), tls)
+                )
             for name, options in (found[layer, "routers"] or {own: {}}).items():
                 where = self._place(service.name, f"routers.{name}." if name != own else "traefik.")
                 target = options.get("service", "").partition("@")[0]
@@ -185,6 +210,10 @@ class _Labels:
         begin = re.search(rf"^\s+[\"']?{re.escape(service)}[\"']?\s*:", self.text, re.MULTILINE)
         at = self.text.find(word, begin.end() if begin else 0)
         return f"{self.path}:{self.text.count(chr(10), 0, at) + 1 if at >= 0 else 1}"
+
+
+def _listed(value: str) -> list[str]:
+    return value.replace(",", " ").split()
 
 
 def _published(service: compose_file.Service) -> Iterator[tuple[str, EntryPoint]]:

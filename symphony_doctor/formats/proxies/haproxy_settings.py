@@ -1,0 +1,45 @@
+"""The idle timeouts and content security policies on the way through a frontend and a backend of HAProxy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from symphony_doctor.formats.proxies import content_policy
+from symphony_doctor.formats.proxies.content_policy import HEADER, Policies
+from symphony_doctor.formats.proxies.haproxy_sections import Line
+from symphony_doctor.formats.proxies.timeouts import Timeouts, timeout, together
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.load_balancer import TimeoutSetting
+
+
+def timeouts(front: Sequence[Line], back: Sequence[Line], where: str) -> Timeouts:
+    """Return ``timeout tunnel`` of the backend, which replaces the other two. HAProxy has no default for any."""
+    rule = next((line for line in (*front, *back) if line.starts("http-request", "set-timeout")), None)
+    if rule is not None:
+        return Missing.of(Reason.NOT_IN_PROXY_FILE, rule.where, "a rule sets the timeout for each request")
+    tunnel = _timeout(back, TimeoutSetting.TUNNEL)
+    if isinstance(tunnel, Missing) or tunnel.value:
+        return tunnel
+    return together(_timeout(front, TimeoutSetting.CLIENT), _timeout(back, TimeoutSetting.SERVER), where=where)
+
+
+def _timeout(lines: Sequence[Line], setting: TimeoutSetting) -> Timeouts:
+    last = next((line for line in reversed(lines) if line.starts(*setting.split())), None)
+    return timeout(setting, "".join(last.words[2:3]), last.where, unit=0.001) if last else Seen((), "")
+
+
+def policies(lines: Sequence[Line], where: str, show: Callable[[str], str]) -> Policies:
+    """Return the policies that remain after all rules. ``lines`` are those of the backend, then of the frontend."""
+    found: list[Policies] = []
+    for stage in ("http-response", "http-after-response"):
+        for line in lines:
+            if not line.starts(stage) or "".join(line.words[2:3]).lower() != HEADER:
+                continue
+            action, rest = line.words[1], line.words[3:]
+            if action == "del-header" and not rest:
+                found = []
+            elif action in {"set-header", "add-header"} and len(rest) == 1:
+                found = [*(found if action == "add-header" else ()), content_policy.parse(rest[0], line.where, show)]
+            else:
+                found.append(content_policy.unknown(line.where, "a condition"))
+    return content_policy.joined(found, where)
