@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Cluster,
     Edit,
     Evidence,
+    Forwarding,
     Gap,
     Listeners,
     Missing,
@@ -23,6 +24,7 @@ from symphony_doctor.api import (
     Run,
     Seen,
     Service,
+    Setting,
     SettingChange,
     State,
     is_address,
@@ -76,6 +78,11 @@ def pools_of(cluster: Cluster, service: Service) -> tuple[list[PoolInFile], list
     return found, gaps
 
 
+def forwardings(pools: Iterable[PoolInFile]) -> list[tuple[PoolInFile, Forwarding]]:
+    """Return each place that forwards to one of the pools, with its pool."""
+    return [(placed, each) for placed in pools for each in placed.pool.used_by]
+
+
 def _readable(cluster: Cluster, gaps: list[Gap]) -> Iterator[tuple[str, Balancing]]:
     for balancer in cluster.load_balancers.get():
         if isinstance(balancer.content, Missing):
@@ -100,6 +107,13 @@ def port_of(node: Node, service: Service) -> Evidence[int]:
         return node.listeners
     heard: Listeners = node.listeners.value
     return {Service.UI: heard.ui, Service.WEBSOCKET: heard.websocket, Service.NATS: heard.client}[service]
+
+
+def setting_of(node: Node, key: str) -> Setting | None:
+    """Return a setting of a node's nats.config, such as ``websocket.port``; ``None`` if it is not set or unknown."""
+    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    path = tuple(key.split("."))
+    return next((each for each in settings if each.path == path), None)
 
 
 def address_of(node: Node, service: Service) -> str:

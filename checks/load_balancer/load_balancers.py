@@ -12,7 +12,6 @@ from symphony_doctor.api import (
     Kind,
     Layer,
     Missing,
-    Node,
     Obstacle,
     Seen,
     Service,
@@ -20,13 +19,13 @@ from symphony_doctor.api import (
     Severity,
     State,
     Subject,
-    Wrapper,
     check,
 )
 
 from ..common.wording import listing, verb
 from ..remedies.commands import edit
 from .common import LABELS, SOURCE, PoolInFile, addresses, change, pools_of
+from .wrappers import ended_tls, may_begin_with_tls, unexpected
 
 _AFFINITY = {
     "nginx": "ip_hash",
@@ -112,7 +111,7 @@ def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: for each proxy_pass to a WebSocket port, the doctor reads proxy_http_version and the effective
     proxy_set_header lines. A block with its own proxy_set_header lines inherits none. The doctor evaluates maps for a
     handshake. HAProxy forwards handshakes by default, unless http-request checks remove the headers. Also reported is
-    TLS toward ports without TLS, and the PROXY protocol (send-proxy, proxy_protocol) if the nodes do not expect it.
+    TLS toward ports without TLS, and the PROXY protocol (send-proxy, proxy_protocol), which no WebSocket port reads.
     With websocket.same_origin, the nodes refuse every page that the load balancer shows with https.
 
     What else it could be: nginx 1.29.7 or newer uses HTTP/1.1 by default and does not need proxy_http_version.
@@ -135,7 +134,8 @@ def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
                 yield Gap(None, forwarding.obstacles)
             elif forwarding.obstacles.value:
                 yield _no_upgrade(placed, forwarding, forwarding.obstacles.value)
-        yield from _unexpected(cluster, placed, has_tls=_has_websocket_tls(cluster))
+        for forwarding in placed.pool.used_by:
+            yield from unexpected(cluster, Service.WEBSOCKET, placed, forwarding)
     if any(_over_http(placed) for placed in pools):
         yield from _same_origin(cluster)
 
@@ -193,18 +193,21 @@ def _no_upgrade(placed: PoolInFile, forwarding: Forwarding, found: tuple[Obstacl
     needs=(Kind.LOAD_BALANCERS, Kind.LISTENERS),
 )
 def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """A load balancer forwards NATS client ports as HTTP instead of TCP.
+    """A load balancer does not pass NATS connections through as plain TCP.
 
-    What it means: NATS does not use HTTP: the server sends first, but the load balancer waits for a request. Extensions
-    and NATS clients cannot connect (specification, NATS Client Traffic).
+    What it means: a NATS server sends first, but the load balancer waits for an HTTP request or a TLS handshake.
+    Extensions and NATS clients cannot connect (specification, NATS Client Traffic).
 
     How it is seen: a proxy_pass of nginx inside http, or a backend of HAProxy in mode http, that leads to the nodes'
     client ports. Also a TCP router of Traefik that waits for a TLS handshake (HostSNI with a name, or tls.passthrough),
-    while the nodes do not use handshake_first. Also TLS or the PROXY protocol toward nodes that do not expect it.
+    while the nodes do not use handshake_first. Also a listener that ends TLS, and TLS toward nodes without
+    handshake_first. Also the PROXY protocol toward a node without proxy_protocol, which needs nats-server 2.12.
 
-    What else it could be: the upstream should use the WebSocket ports.
+    What else it could be: the upstream should use the WebSocket ports. With allow_non_tls on the nodes, clients that
+    begin with TLS can use a listener that ends TLS; the finding is then only a note.
 
-    By hand: move the upstream and its server into a stream block (nginx), or set mode tcp (HAProxy). Then reload.
+    By hand: move the upstream and its server into a stream block (nginx), or set mode tcp (HAProxy). Remove TLS and
+    the PROXY protocol from it, and let the nodes do TLS. Then reload.
 
     Verify: `nats --server nats://LOADBALANCER:4222 server check connection` with any credentials returns OK.
     """
@@ -213,11 +216,12 @@ def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
     for placed in pools:
         wrong = _over_http(placed)
         waiting = [each for each in placed.pool.used_by if each.needs_tls]
-        if waiting and not any(map(_may_begin_with_tls, cluster.nodes)):
+        if waiting and not any(map(may_begin_with_tls, cluster.nodes)):
             yield _waits_for_tls(placed, waiting)
         if not wrong:
-            yield from _unexpected(cluster, placed, has_tls=any(map(_may_begin_with_tls, cluster.nodes)))
-        if not wrong:
+            for forwarding in placed.pool.used_by:
+                ended = ended_tls(cluster, placed, forwarding)
+                yield from (ended,) if ended else unexpected(cluster, Service.NATS, placed, forwarding)
             continue
         nginx = placed.program == "nginx"
         expected, what = _AS_TCP[placed.program]
@@ -237,48 +241,6 @@ def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             remedies=(change(placed, wrong[0].where if nginx else placed.pool.where, what),),
         )
-
-
-_SWITCHES = {
-    ("nginx", Wrapper.TLS): "use http:// in proxy_pass, or remove proxy_ssl",
-    ("nginx", Wrapper.PROXY): "remove proxy_protocol from this server",
-    ("HAProxy", Wrapper.TLS): "remove ssl from the server lines",
-    ("HAProxy", Wrapper.PROXY): "remove send-proxy from the server lines",
-}
-
-
-def _unexpected(cluster: Cluster, placed: PoolInFile, *, has_tls: bool | None) -> Iterator[Finding]:
-    """Report what a load balancer puts around the traffic and the nodes do not expect: they close the connections."""
-    for forwarding in placed.pool.used_by:
-        for wrapper, where in forwarding.wrappers:
-            if has_tls is False if wrapper is Wrapper.TLS else not any(map(_expects_proxy_protocol, cluster.nodes)):
-                yield Finding(
-                    title=f"{forwarding.title} uses {wrapper} toward the nodes, which do not expect it",
-                    detail="The nodes refuse every connection through it.",
-                    subject=Subject("setting", f"{placed.path}: {forwarding.title}: {wrapper.name}"),
-                    nodes=(),
-                    evidence=(EvidenceEntry(SOURCE, where, "the plain protocol", wrapper.value),),
-                    remedies=(change(placed, where, _SWITCHES[placed.program, wrapper]),),
-                    severity=Severity.ERROR,
-                )
-
-
-def _expects_proxy_protocol(node: Node) -> bool:
-    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
-    return any(each.path == ("proxy_protocol",) and each.shown == "true" for each in settings)
-
-
-def _has_websocket_tls(cluster: Cluster) -> bool | None:
-    """Return whether a node has TLS on its WebSocket port; ``None`` where no configuration is known."""
-    configs = [node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen)]
-    return any(config.has_websocket_tls for config in configs) if configs else None
-
-
-def _may_begin_with_tls(node: Node) -> bool:
-    """Tell whether clients may have to begin with a TLS handshake (handshake_first): without TLS they cannot."""
-    if isinstance(node.greeting, Seen):
-        return node.greeting.value.tls_first
-    return not isinstance(node.nats_config, Seen) or node.nats_config.value.has_client_tls
 
 
 def _waits_for_tls(placed: PoolInFile, found: list[Forwarding]) -> Finding:

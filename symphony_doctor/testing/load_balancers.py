@@ -32,6 +32,7 @@ http {{
       proxy_http_version 1.1;
       proxy_set_header Upgrade $http_upgrade;
       proxy_set_header Connection "upgrade";
+      proxy_read_timeout 1h;
     }}
   }}
 }}
@@ -48,7 +49,10 @@ stream {{
 
 
 def page_examples(addresses: Mapping[Service, Iterable[str]]) -> str:
-    """Return the three examples of the product's page as one nginx.conf, with these addresses in them."""
+    """Return the three examples of the product's page as one nginx.conf, with these addresses in them.
+
+    The WebSocket location also has the ``proxy_read_timeout`` that the page lacks.
+    """
     lines = {service: "\n".join(f"    server {address};" for address in addresses[service]) for service in Service}
     return PAGE.format(ui=lines[Service.UI], websocket=lines[Service.WEBSOCKET], client=lines[Service.NATS])
 

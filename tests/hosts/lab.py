@@ -56,6 +56,7 @@ http {{
       proxy_http_version 1.1;
       proxy_set_header Upgrade $http_upgrade;
       proxy_set_header Connection "upgrade";
+      proxy_read_timeout 1h;
     }}
   }}
 }}
@@ -64,7 +65,7 @@ stream {{
   server {{ listen 4222; proxy_pass nats_backend; }}
 }}
 """
-"""As the specification writes it, without TLS."""
+"""As the specification writes it, without TLS, and with the timeout that idle WebSockets need."""
 
 _STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
 

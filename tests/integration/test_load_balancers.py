@@ -89,12 +89,12 @@ def diagnose(lab: Lab, tmp_path: Path, text: str, mode: str = "files") -> tuple[
 
 
 def test_the_examples_of_the_page_are_healthy(lab: Lab, tmp_path: Path) -> None:
-    passed = dict.fromkeys(("LB001", "LB002", "LB003", "LB004"), "passed")
+    passed = dict.fromkeys(("LB001", "LB002", "LB003", "LB004", "LB008", "LB009"), "passed")
     for mode in ("files", "both"):
         for text in (page(lab), haproxy(lab)):
             assert diagnose(lab, tmp_path, text, mode) == (0, {}, passed)
     # by NATS alone the UI ports are not known, and that was not asked for
-    assert diagnose(lab, tmp_path, page(lab), "nats") == (0, {}, {**passed, "LB001": "skipped"})
+    assert diagnose(lab, tmp_path, page(lab), "nats") == (0, {}, {**passed, "LB001": "skipped", "LB009": "skipped"})
 
 
 def test_lb001_fault(lab: Lab, tmp_path: Path) -> None:

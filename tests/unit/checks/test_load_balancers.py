@@ -81,7 +81,7 @@ def of_fixture(name: str) -> Cluster:
 
 
 @pytest.mark.parametrize("name", fixtures("healthy"))
-@pytest.mark.parametrize("code", CODES)
+@pytest.mark.parametrize("code", [*CODES, "LB008", "LB009"])
 def test_healthy_fixture(code: str, name: str) -> None:
     result = judge(code, of_fixture(name)).result
     expected = Status.SKIPPED if code == "LB004" and "without-nats" in name else Status.PASSED
@@ -197,12 +197,13 @@ def test_lb004_near_miss_a_fragment_of_stream() -> None:
 
 
 def test_lb004_near_miss_clients_that_begin_with_tls() -> None:
-    """The NATS port uses TLS, so clients may begin with the handshake."""
+    """The NATS port has handshake_first, so clients begin with the handshake."""
     cluster = on_one_host()
     config = cluster.nodes[0].nats_config
     assert isinstance(config, Seen)
     for node in cluster.nodes:
-        with_tls = replace(config, value=replace(config.value, has_client_tls=True))
+        settings = (Setting(("tls", "handshake_first"), "true", "nats.config:1"),)
+        with_tls = replace(config, value=replace(config.value, has_client_tls=True, settings=settings))
         cluster = changed(cluster, node.name, nats_config=with_tls, greeting=Missing(State.NOT_ASKED, "offline"))
     text = (PROXIES / "traefik/lb004/tls-passthrough.yaml").read_text()
     assert outcome("LB004", cluster, text) == (Status.PASSED, "")

@@ -1,0 +1,157 @@
+"""TLS and the PROXY protocol between clients, a load balancer and the nodes: findings of LB003 and LB004."""
+
+from __future__ import annotations
+
+import re
+
+from symphony_doctor.api import (
+    Cluster,
+    Evidence,
+    EvidenceEntry,
+    Finding,
+    Forwarding,
+    Gap,
+    Iterator,
+    Missing,
+    Node,
+    Port,
+    Seen,
+    Service,
+    Severity,
+    Subject,
+    Wrapper,
+    known,
+)
+
+from ..common.wording import listing
+from .common import LABELS, SOURCE, PoolInFile, change, setting_of
+
+_SWITCHES = {
+    ("nginx", Wrapper.TLS): "use http:// in proxy_pass, or remove proxy_ssl",
+    ("nginx", Wrapper.PROXY): "remove proxy_protocol from this server",
+    ("HAProxy", Wrapper.TLS): "remove ssl from the server lines",
+    ("HAProxy", Wrapper.PROXY): "remove send-proxy from the server lines",
+    ("Caddy", Wrapper.TLS): "remove https:// and the tls options from this proxy",
+    ("Caddy", Wrapper.PROXY): "remove proxy_protocol from this proxy",
+    ("Traefik", Wrapper.TLS): "use http:// for the servers, or remove their option tls",
+    ("Traefik", Wrapper.PROXY): "remove proxyProtocol from the service or its serversTransport",
+    (LABELS, Wrapper.TLS): "remove https and tls from the labels loadbalancer.server, and rename the service",
+    (LABELS, Wrapper.PROXY): "remove the label loadbalancer.proxyprotocol, and rename the service",
+}
+_PASS_THROUGH = {
+    "nginx": "remove ssl from the listen line",
+    "HAProxy": "remove ssl and crt from the bind line",
+    "Caddy": "remove the tls handler from the route",
+    "Traefik": "use the rule HostSNI(`*`) without tls, on a port for NATS alone",
+    LABELS: "use the rule HostSNI(`*`) without tls, on a port for NATS alone, and rename the router",
+}
+_PROXY_SINCE = (2, 12)
+_PROXY_WITHOUT_TLS_UNTIL = (2, 12, 8)
+"""The last version known to read the PROXY header only on a port that does not require TLS."""
+
+
+def unexpected(
+    cluster: Cluster, service: Service, placed: PoolInFile, forwarding: Forwarding
+) -> Iterator[Finding | Gap]:
+    """Report what a load balancer puts around the traffic and nodes do not expect: they close the connections."""
+    for wrapper, where in forwarding.wrappers:
+        answers, gaps = known(cluster, lambda node: _expects(node, service, wrapper))  # noqa: B023 - used at once
+        refusing = [name for name, each in answers.items() if not each.value]
+        if not refusing:
+            yield from gaps
+            continue
+        who = "the nodes" if len(refusing) == len(answers) else listing(refusing)
+        verb = "does" if len(refusing) == 1 < len(answers) else "do"
+        detail = "The nodes refuse every connection through it."
+        if len(refusing) < len(answers):
+            detail = f"Every connection through it to {who} fails."
+        if wrapper is Wrapper.PROXY and any(_is_on(node, "proxy_protocol") for node in cluster.nodes):
+            detail += " The setting proxy_protocol applies only to the NATS port, and in 2.12.8 only without TLS."
+        yield Finding(
+            title=f"{forwarding.title} uses {wrapper} toward {who}, which {verb} not expect it",
+            detail=detail,
+            subject=Subject("setting", f"{placed.path}: {forwarding.title}: {wrapper.name}"),
+            nodes=(),
+            evidence=(EvidenceEntry(SOURCE, where, "the plain protocol", wrapper.value),),
+            remedies=(change(placed, where, _SWITCHES[placed.program, wrapper]),),
+            severity=Severity.ERROR,
+        )
+
+
+def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> Finding | None:
+    """Report a load balancer that ends TLS on its NATS port, unless the nodes make clients begin with TLS anyway."""
+    ending = [each for each in forwarding.listeners if each.tls]
+    encrypts_again = Wrapper.TLS in dict(forwarding.wrappers)
+    if not ending or (encrypts_again and any(map(may_begin_with_tls, cluster.nodes))):
+        return None
+    what = _PASS_THROUGH[placed.program]
+    if encrypts_again:
+        what += f"; {_SWITCHES[placed.program, Wrapper.TLS]}"
+    severity = Severity.ERROR
+    detail = "It waits for a TLS handshake, but a NATS client waits for the server first. Connections time out."
+    if not any(map(_requires_tls, cluster.nodes)):
+        what += ". Before that, require TLS in nats.config of all nodes, or the traffic is not encrypted"
+        # the documented way of NATS to run behind a proxy that ends TLS
+        is_intended = any(_is_on(node, "allow_non_tls") for node in cluster.nodes) and not encrypts_again
+        severity = Severity.INFO if is_intended else Severity.WARNING
+        if is_intended:
+            detail = "Only clients that begin with the TLS handshake can connect. All others time out."
+    return Finding(
+        title=f"{forwarding.title} ends TLS on the NATS port",
+        detail=detail,
+        subject=Subject("setting", f"{placed.path}: {forwarding.title}: TLS termination"),
+        nodes=(),
+        evidence=tuple(EvidenceEntry(SOURCE, each.where, "TCP passthrough", "TLS termination") for each in ending),
+        remedies=(change(placed, ending[0].where, what),),
+        severity=severity,
+    )
+
+
+def may_begin_with_tls(node: Node) -> bool:
+    """Tell whether clients may be able to begin with a TLS handshake (handshake_first); true if that is unknown."""
+    found = _begins_with_tls(node)
+    return isinstance(found, Missing) or found.value
+
+
+def _expects(node: Node, service: Service, wrapper: Wrapper) -> Evidence[bool]:
+    if wrapper is Wrapper.PROXY:
+        return _reads_proxy_header(node) if service is Service.NATS else Seen(value=False, where="")
+    if service is Service.NATS:
+        return _begins_with_tls(node)
+    if isinstance(node.server, Seen) and (port := node.server.value.listener(Port.WEBSOCKET)):
+        return Seen(port.tls, node.server.where)
+    config = node.configured("websocket.tls")
+    return Seen(config.value.has_websocket_tls, config.where) if isinstance(config, Seen) else config
+
+
+def _begins_with_tls(node: Node) -> Evidence[bool]:
+    greeting, config = node.greeting, node.configured("tls")
+    if isinstance(greeting, Seen) and (greeting.value.tls_first or isinstance(config, Missing)):
+        return Seen(greeting.value.tls_first, greeting.where)
+    if isinstance(config, Missing):
+        return config
+    # with a fallback delay, the port greets as any other and also accepts a handshake
+    settings = filter(None, (setting_of(node, f"tls.{key}") for key in ("handshake_first", "first", "immediate")))
+    return Seen(any(each.shown.lower() not in {"false", "off"} for each in settings), config.where)
+
+
+def _reads_proxy_header(node: Node) -> Evidence[bool]:
+    running = next((each for each in (node.server, node.greeting) if isinstance(each, Seen)), None)
+    if running is not None:
+        version = tuple(int(each) for each in re.findall(r"[0-9]{1,6}", running.value.version)[:3])
+        if () < version < _PROXY_SINCE or (() < version <= _PROXY_WITHOUT_TLS_UNTIL and _requires_tls(node)):
+            return Seen(value=False, where=running.where)
+    config = node.configured("proxy_protocol")
+    return Seen(_is_on(node, "proxy_protocol"), config.where) if isinstance(config, Seen) else config
+
+
+def _requires_tls(node: Node) -> bool:
+    if isinstance(node.greeting, Seen):
+        return node.greeting.value.tls_required
+    has_tls = isinstance(node.nats_config, Seen) and node.nats_config.value.has_client_tls
+    return has_tls and not _is_on(node, "allow_non_tls")
+
+
+def _is_on(node: Node, key: str) -> bool:
+    setting = setting_of(node, key)
+    return setting is not None and setting.shown == "true"
