@@ -37,7 +37,7 @@ class TlsStream:
         """Take over a connection; ``own`` are a certificate and its key, for servers that ask for them."""
         self._reader, self._writer = reader, writer
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = _unverified_context(own).wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
+        self._tls = unverified_context(own).wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
 
     async def handshake(self) -> tuple[bytes, ...]:
         """Return the certificates of the other side in DER, its own first. Raises ``OSError`` or ``ssl.SSLError``."""
@@ -85,7 +85,8 @@ def presented_chain(connection: ssl.SSLObject) -> tuple[bytes, ...]:
 
 
 @cache
-def _unverified_context(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
+def unverified_context(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
+    """Return a context that accepts every certificate; ``own`` are a client certificate and its key."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
