@@ -39,6 +39,9 @@ async def answer(node: NodeState, method: str, path: str) -> tuple[int, dict[str
         return 405, {"error": "method not allowed"}
     if path == PING:
         return 200, {"message": "pong"}
+    if path == "/api/v1/symphonyinfo":
+        own = f"nats://{node.address.host}:{node.address.client_port}"
+        return 200, {"name": "Cirata Symphony", "version": node.version or _VERSION, "nats": node.advertised or own}
     if path not in {"/api/v1/health", "/api/v1/ready"}:
         return 404, {"error": "not found"}
     up = not node.in_setup and await sends_greeting(node.address.host, node.address.client_port)
@@ -50,7 +53,7 @@ async def answer(node: NodeState, method: str, path: str) -> tuple[int, dict[str
     return status, {
         "status": "healthy" if well else "degraded",
         "components": {name: {"status": "healthy" if fine else "unhealthy"} for name, fine in parts.items()},
-        "version": _VERSION,
+        "version": node.version or _VERSION,
     }
 
 

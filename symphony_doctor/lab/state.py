@@ -33,6 +33,9 @@ class NodeState(Struct):
     server: str | None = None
     # Says of itself that its messaging is not healthy.
     degraded: bool = False
+    # The version of Symphony and the NATS address that it reports; None for the usual ones.
+    version: str | None = None
+    advertised: str | None = None
 
 
 class LabState(Struct):

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.certificate import CertificateFile, ClientTls, RouteTrust
 from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.identity import Flaw, Located, Preloaded, SeedReference, Token
 from symphony_doctor.model.oidc import Oidc
 
@@ -51,6 +52,10 @@ class SymphonyConfig(Struct, frozen=True):
     ui_port: int | None
     fingerprints: str = ""
     """identifies the key of the secrets' fingerprints; only fingerprints made with the same key can be compared"""
+    access: FileAccess | None = None
+    """``None`` if unknown, and inside a container"""
+    host_names: tuple[Located[str], ...] = ()
+    """the hosts in the claims of its account JWTs; one of them is the external host name"""
 
     @property
     def has_identity(self) -> bool:

@@ -14,6 +14,7 @@ from symphony_doctor.model.configuration import (
     SymphonyConfig,
 )
 from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.identity import Located, OperatorIdentity, Preloaded, SeedReference
 from symphony_doctor.model.jetstream import (
     ApiRequests,
@@ -40,7 +41,7 @@ from symphony_doctor.model.server import (
     RouteGreeting,
     Running,
 )
-from symphony_doctor.model.services import ClusterInfo, Ui, UiAnswer
+from symphony_doctor.model.services import AdvertisedAddress, ClusterInfo, Extension, Ui, UiAnswer
 from symphony_doctor.model.stored_copy import StoredCopies, StoredCopy
 from symphony_doctor.testing.load_balancers import behind, page_examples
 from symphony_doctor.testing.parts import (
@@ -55,6 +56,8 @@ from symphony_doctor.testing.parts import (
     stream_state,
     token,
 )
+
+_LOGIN = {("oidc", "clientid"): '"api"', ("oidc", "uiclientid"): '"ui"', ("rbac", "admin_group"): '"symphony-admins"'}
 
 
 def healthy(nodes: int = 3) -> Cluster:
@@ -87,6 +90,7 @@ def _healthy(nodes: int) -> Cluster:
         earlier=Seen(replace(cluster, observed_at=NOW - 5), "the server responses of an earlier sample"),
         credentials=Seen((Located(token("user", "U" + "B" * 55, SYSTEM), "system.creds"),), "system.creds"),
         cluster_info=Seen(ClusterInfo(replicas_wanted(nodes)), "cirata.services.cluster.info"),
+        extensions=Seen((Extension("catalog", None, ("user.creds",)),), "$SRV.PING"),
     )
 
 
@@ -116,6 +120,19 @@ def _node(at: int, names: list[str], streams: list[StreamState]) -> Node:
     meta = MetaView(
         names[0], len(names), tuple(Replica(each, current=True, offline=False, active=0.1, lag=0) for each in others)
     )
+    greeting = Seen(
+        Greeting(
+            server_name=name,
+            server_id=f"N{name}",
+            version="2.15.1",
+            cluster="c" if others else "",
+            jetstream=True,
+            auth_required=True,
+            tls_required=False,
+            connect_urls=(),
+        ),
+        f"{name}:4222",
+    )
     return Node(
         name=name,
         known_from=("files", "nats"),
@@ -125,11 +142,14 @@ def _node(at: int, names: list[str], streams: list[StreamState]) -> Node:
                 path=f"{path}/symphony.config",
                 settings=(
                     Setting(("network", "uiport"), str(8080 + at), f"{path}/symphony.config:2:3"),
-                    Setting(("oidc", "issuer"), "login.example.com", f"{path}/symphony.config:3:3"),
+                    Setting(("oidc", "issuer"), '"login.example.com"', f"{path}/symphony.config:3:3"),
+                    *(Setting(key, shown, f"{path}/symphony.config:3:3") for key, shown in _LOGIN.items()),
                 ),
                 tokens=(Located(operator, f"{path}/symphony.config:4:3"),),
                 seeds=(SeedReference("account", SYMPHONY, f"{path}/symphony.config:5:3"),),
                 ui_port=8080 + at,
+                access=FileAccess(f"{path}/symphony.config", 0o600, 990, is_public=False),
+                host_names=(Located("symphony.example.com", f"{path}/symphony.config:5:3"),),
             ),
             f"{path}/symphony.config",
         ),
@@ -163,22 +183,12 @@ def _node(at: int, names: list[str], streams: list[StreamState]) -> Node:
                 f"{name}:{8080 + at}",
                 refused=False,
                 answers=tuple(UiAnswer(f"/api/v1/{each}", 200) for each in ("ping", "health", "ready")),
+                version="1.4.9",
+                advertised=(AdvertisedAddress(name, 4222, greeting),),
             ),
             f"{name}:{8080 + at}",
         ),
-        greeting=Seen(
-            Greeting(
-                server_name=name,
-                server_id=f"N{name}",
-                version="2.15.1",
-                cluster="c" if others else "",
-                jetstream=True,
-                auth_required=True,
-                tls_required=False,
-                connect_urls=(),
-            ),
-            f"{name}:4222",
-        ),
+        greeting=greeting,
         server=Seen(server(name, operator, clustered=bool(others)), "VARZ"),
         routes=Seen(tuple(Route(other, f"N{other}", 4, (SYSTEM,), configured=True) for other in others), "ROUTEZ"),
         jetstream=Seen(

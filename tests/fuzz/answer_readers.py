@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import io
 import json
 import tarfile
@@ -19,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
+from symphony_doctor.formats import symphony_info
 from symphony_doctor.formats.certificates import parse_der, parse_pem, parse_signers
 from symphony_doctor.formats.nats.cluster_info import replica_count
 from symphony_doctor.formats.nats.health import complaints
@@ -224,6 +226,12 @@ def _health(data: bytes) -> None:
     complaints(data, secrets().fingerprint)
 
 
+def _symphony_info(data: bytes) -> None:
+    symphony_info.version(data)
+    symphony_info.nats_addresses(data)
+    symphony_info.host_names(f"eyJ.{base64.urlsafe_b64encode(data).decode()}.")
+
+
 def _resolver() -> tuple[bytes, ...]:
     account = samples.identity().symphony
     listed = json.dumps({"server": {"name": "node1", "id": SERVER}, "data": [account.key]}).encode()
@@ -240,6 +248,7 @@ READERS: Final = {
     "resolver": Reader(_held, (), _resolver),
     "cluster-info": Reader(replica_count, (), lambda: (b'{"a":{"Replicas":3,"b":[{"replicaCount":1}]}}',)),
     "health": Reader(_health, (), lambda: (b'{"status":"DOWN","parts":[{"db":"no","ok":false,"token":"abcdefgh1"}]}',)),
+    "symphonyinfo": Reader(_symphony_info, (), lambda: (b'{"version":"v1.4.9","a":{"nats":["tls://u:p@[::1]:4"]}}',)),
     "certificate": Reader(_certificate, (FormatError,), _certificates),
     "signers": Reader(_signers, (FormatError,), lambda: _certificates()[1:]),
     "remote-files": Reader(_remote_files, (AnswerError,), _remote_answer),

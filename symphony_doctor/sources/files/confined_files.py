@@ -20,7 +20,7 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files import reading as files
 from symphony_doctor.sources.files.file_system import LOCAL, AccountStreams, Kind, LocalFileSystem, OpenLog, read_each
-from symphony_doctor.sources.files.links import local_entry, trusted_target
+from symphony_doctor.sources.files.links import Entry, local_entry, trusted_target
 
 T = TypeVar("T")
 
@@ -121,6 +121,10 @@ class ConfinedFiles:
     def written_at(self, path: Path) -> float | None:
         """Return when a file was last written, in Unix seconds."""
         return LOCAL.written_at(path)
+
+    def entry(self, path: Path) -> Entry | None:
+        """Return the type, mode and owner at a path."""
+        return LOCAL.entry(path)
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on."""

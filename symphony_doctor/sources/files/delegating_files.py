@@ -10,6 +10,7 @@ from symphony_doctor.model.evidence import Evidence
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import AccountStreams, FileSystem, Kind, OpenLog
+from symphony_doctor.sources.files.links import Entry
 
 T = TypeVar("T")
 
@@ -59,6 +60,10 @@ class DelegatingFiles:
     def written_at(self, path: Path) -> float | None:
         """Return when a file was last written, in Unix seconds."""
         return self.files.written_at(path)
+
+    def entry(self, path: Path) -> Entry | None:
+        """Return the type, mode and owner at a path."""
+        return self.files.entry(path)
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on."""

@@ -16,6 +16,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files import reading as files
+from symphony_doctor.sources.files.links import Entry, local_entry
 
 T = TypeVar("T")
 
@@ -119,6 +120,9 @@ class FileSystem(LogFiles, Protocol):
 
     def written_at(self, path: Path) -> float | None:
         """Return when a file that was read was last written, in Unix seconds; ``None`` where it cannot be told."""
+
+    def entry(self, path: Path) -> Entry | None:
+        """Return the type, mode and owner at a path, without following a link; ``None`` if they are unknown."""
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on, ``None`` where it cannot be told."""
@@ -283,6 +287,10 @@ class LocalFiles:
             return float(int(path.stat().st_mtime))  # in whole seconds, as tar tells it of other hosts
         except (OSError, ValueError):
             return None
+
+    def entry(self, path: Path) -> Entry | None:
+        """Return the type, mode and owner at a path."""
+        return local_entry(str(path))
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on."""

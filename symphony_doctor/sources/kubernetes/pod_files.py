@@ -14,6 +14,7 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import AccountStreams, Kind, OpenLog, UnreachedError, read_each
+from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.files.reading import too_large
 from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod, mounted_contents
 from symphony_doctor.sources.remote.container_host import ContainerHost
@@ -114,6 +115,10 @@ class MountedFiles:
 
     def written_at(self, path: Path) -> float | None:  # noqa: ARG002 - as all file systems
         """Return ``None``: the API server does not tell it."""
+        return None
+
+    def entry(self, path: Path) -> Entry | None:  # noqa: ARG002 - as all file systems
+        """Return ``None``: the objects of Kubernetes do not tell."""
         return None
 
     def disk(self, path: Path) -> Disk | None:  # noqa: ARG002 - as all file systems

@@ -19,9 +19,10 @@ from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats.account import query_account
 from symphony_doctor.sources.nats.cluster import query_servers
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
+from symphony_doctor.sources.nats.extensions import ping_extensions
 from symphony_doctor.sources.nats.finder import ServerFinder
 from symphony_doctor.sources.nats.services import cluster_info
-from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers, ServiceAnswer
+from symphony_doctor.sources.observation import ExtensionAnswers, NodeFiles, Observation, ServerAnswers, ServiceAnswer
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.task_group import TaskGroup
 
@@ -59,6 +60,7 @@ class ServerQuery(Struct, frozen=True):
             found, used, ordinary = await self._as_system(users)
             # beside a system user, further credentials have no other purpose
             rest = [self._service(ordinary, is_asked=used and len(ordinary) < len(users.given))]
+            rest.append(self._extensions([*ordinary, *users.owners]))
             if used:
                 found += (UsedAccess(Means.ACCOUNT_CREDENTIALS, each.label, each.account or "") for each in ordinary)
             else:
@@ -114,6 +116,13 @@ class ServerQuery(Struct, frozen=True):
         for each in found:
             self.tell(each)
         return [*found, *([UsedAccess(Means.MONITORING_PORT)] if found else [])]
+
+    async def _extensions(self, users: Sequence[Credentials]) -> list[Observation]:
+        if not (self.extensions and users):
+            return []
+        asking = partial(ping_extensions, self.finder, self.extensions, users, self.seconds)
+        found = await self.reading.control.do("extensions", "pinging services", self.seconds, asking, lambda why: why)
+        return [ExtensionAnswers(found)]
 
     async def _service(self, users: Iterable[Credentials], *, is_asked: bool = False) -> list[Observation]:
         if not (every := tuple(users)):

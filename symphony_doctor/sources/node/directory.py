@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats import symphony_config
+from symphony_doctor.formats import symphony_config, symphony_info
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
@@ -30,6 +30,7 @@ from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, Unreach
 from symphony_doctor.sources.files.partial_read import PartialRead, settle
 from symphony_doctor.sources.node.accounts import SMALL_LIMIT, ResolverDirectory
 from symphony_doctor.sources.node.certificates import locate_client_tls, read_certificates, read_route_trust
+from symphony_doctor.sources.node.file_access import is_in_container_of_server, may_be_public, read_access
 from symphony_doctor.sources.node.paths import NodePaths
 from symphony_doctor.sources.node.store import AGAIN, StoreDirectory, unused_stores
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
@@ -155,11 +156,14 @@ class NodeReader:
         self._unused: tuple[UnusedStore, ...] = ()
         self._over: dict[PartialRead | None, Missing] = {}
         self._seconds = 0.0
+        self._may_be_public = False
 
     async def collect(self, deadline: Deadline) -> NodeFiles:
         """Read all that can be read by the deadline."""
         self._seconds = deadline.seconds
         await asyncio.gather(self._settle(self._read_symphony_config, deadline), self._read_from_nats_config(deadline))
+        if self._may_be_public:
+            await self._settle(self._read_access, deadline)
         return self.found()
 
     async def _read_from_nats_config(self, deadline: Deadline) -> None:
@@ -251,6 +255,17 @@ class NodeReader:
 
     def _read_symphony_config(self) -> None:
         self._symphony = self._twice(self.node.symphony_config, self._symphony_config)
+        if isinstance(self.node.host, SshHost) or (self.node.host is None and not is_in_container_of_server()):
+            # only a file that others may read costs more requests to its host
+            self._may_be_public = may_be_public(self.node.symphony_config, self.files)
+            if not self._may_be_public:
+                self._read_access()
+
+    def _read_access(self) -> None:
+        if isinstance(self._symphony, Seen):
+            store = self._store.path if isinstance(self._store, StoreDirectory) else None
+            access = read_access(self.node.symphony_config, store, self.files)
+            self._symphony = replace(self._symphony, value=replace(self._symphony.value, access=access))
 
     def _storage_location(self) -> str:
         """Return the data directory that symphony.config names; nothing if it names none."""
@@ -332,6 +347,11 @@ class NodeReader:
                     for each in parsed.identities.seeds
                 ),
                 ui_port=port,
+                host_names=tuple(
+                    Located(name, str(each.position))
+                    for each in parsed.identities.accounts
+                    for name in symphony_info.host_names(each.jwt.text)
+                ),
             ),
             str(path),
         )

@@ -210,6 +210,15 @@ class RemoteFiles:
         """Return when a file that was read was last written, by the clock of its host."""
         return self.facts.written.get(self._key(path) or "")
 
+    def entry(self, path: Path) -> Entry | None:
+        """Return the type, mode and owner at a path."""
+        key = self._key(path)
+        if key is None or "\n" in key:
+            return None
+        if key not in self.facts.entries:
+            self._want(Query("O", key))
+        return self.facts.entries.get(key)
+
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on, as df there says."""
         key = self._key(path)
