@@ -43,6 +43,7 @@ _Sizes = dict[str, Seen[int | None]]
         Because("CF002", Same.NODES),
         Because("CF006", Same.NODES),
         Because("CF010", Same.NODES | Same.SUBJECT),
+        Because("SY005", Same.NODES),
     ),
 )
 def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:

@@ -188,7 +188,7 @@ def changes_not_applied(cluster: Cluster) -> Iterator[Finding | Gap]:
     name="version-skew",
     severity=Severity.WARNING,
     needs=(Kind.VERSION,),
-    explained_by=(Because("JS017", Same.NODES),),
+    explained_by=(Because("JS017", Same.NODES), Because("SY006", Same.CLUSTER)),
     compares=True,
 )
 def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:

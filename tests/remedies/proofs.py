@@ -186,6 +186,10 @@ ELSEWHERE: Mapping[str, str] = {
     "RT007 _reissue_for_routes": "tests/integration/test_tls.py",
     "RT007 _untrusted": "tests/integration/test_tls.py",
     "SV006 _files": "tests/integration/test_account_states.py",
+    **dict.fromkeys(
+        ("SY001 edit", "SY002 edit", "SY003 _restrict", "SY005 edit", "SY005 restart"),
+        "tests/integration/test_symphony.py",
+    ),
 }
 """Remedies that a test of their own follows: the fault needs more than the lab has."""
 

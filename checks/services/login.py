@@ -1,0 +1,200 @@
+"""The settings of symphony.config that decide who can log in, and as whom."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Reason,
+    Same,
+    SettingChange,
+    Severity,
+    Subject,
+    SymphonyConfig,
+    check,
+    known,
+)
+
+from ..common.wording import listing
+from ..remedies.commands import edit
+
+_FILE = "symphony.config"
+_ADMINISTRATORS = ("rbac.admin_group", "rbac.admin_subject")
+_DRIFT = (Because("CF008", Same.NODES | Same.SUBJECT), Because("CF006", Same.NODES))
+
+
+@check("SY001", name="bootstrap-mode", severity=Severity.WARNING, needs=(Kind.SYMPHONY_CONFIG,), explained_by=_DRIFT)
+def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Symphony is in bootstrap mode: every authenticated user is an administrator.
+
+    What it means: everybody with an account at the OIDC provider can change roles, licences and settings. With
+    rbac.bootstrap set to true, Symphony also hides its warning banner.
+
+    How it is seen: the rbac block of symphony.config sets neither admin_group nor admin_subject. Without an rbac block
+    the check is skipped, because Symphony's documentation is not clear about that case.
+
+    What else it could be: a new installation whose administrators are not chosen yet.
+
+    By hand: set rbac.admin_group to a group of the OIDC provider, or rbac.admin_subject to one user, on all nodes. Your
+    own token must contain that group or subject. Otherwise you lose the administrator role.
+
+    Verify: `GET /api/v1/roles` as an ordinary user does not return symphony-admin.
+    """
+    configs, gaps = _configured(cluster, "rbac")
+    yield from gaps
+    found = {node: config for node, config in configs.items() if all(_is_empty(config, key) for key in _ADMINISTRATORS)}
+    if not found:
+        return
+    is_hidden = any((flag := each.value("rbac.bootstrap", bool)) and flag.value for each in found.values())
+    change = "set rbac.admin_group to the OIDC group of your administrators. Your own user must be in that group"
+    yield Finding(
+        title=f"Every user is an administrator: Symphony on {listing(found)} is in bootstrap mode",
+        detail="Neither rbac.admin_group nor rbac.admin_subject is set."
+        + (" rbac.bootstrap hides Symphony's own warning." if is_hidden else ""),
+        subject=Subject("setting", f"{_FILE}/rbac.admin_group"),
+        nodes=tuple(found),
+        evidence=tuple(
+            EvidenceEntry(node, _where(config, "rbac.admin_group"), "an administrator group or subject", "none")
+            for node, config in found.items()
+        ),
+        remedies=(edit(_FILE, found, change, setting=SettingChange("rbac.admin_group")),),
+        decision="Decide which users are administrators",
+    )
+
+
+class _Doubt(Struct, frozen=True):
+    """A doubtful setting. ``state`` follows the key in the title; ``value`` is the new one, if it is known."""
+
+    key: str
+    state: str
+    consequence: str
+    expected: str
+    change: str
+    value: str = ""
+
+
+_NO_VERIFICATION = _Doubt(
+    "oidc.tls_skip_verify",
+    "turns off TLS verification of the OIDC provider",
+    "Anybody between Symphony and the provider can pose as the provider, and log in as any user.",
+    "false",
+    "set oidc.tls_skip_verify to false. First make sure that the node trusts the provider's certificate, or "
+    "nobody can log in",
+    "false",
+)
+_SCHEME = _Doubt(
+    "oidc.issuer",
+    "begins with a scheme",
+    "Symphony's reference says that it adds https:// itself, but one of its samples has the scheme too.",
+    "HOST/PATH",
+    "if logins fail, remove the scheme from oidc.issuer",
+)
+_NO_ISSUER = _Doubt(
+    "oidc.issuer",
+    "is not the address of a provider",
+    "Symphony cannot find the OIDC provider, so nobody can log in.",
+    "HOST/PATH",
+    "set oidc.issuer to the host and path of the provider, without https://",
+)
+_NO_CLIENT = _Doubt(
+    "oidc.clientid",
+    "is empty",
+    "Logins of the API and of the cirata command line need this client.",
+    "a client ID",
+    "set oidc.clientid to the ID of the API client at the provider",
+)
+_NO_UI_CLIENT = _Doubt(
+    "oidc.uiclientid",
+    "is empty",
+    "Logins in the browser need this client.",
+    "a client ID",
+    "set oidc.uiclientid to the ID of the UI client at the provider",
+)
+
+
+@check("SY002", name="oidc-doubtful", severity=Severity.WARNING, needs=(Kind.SYMPHONY_CONFIG,), explained_by=_DRIFT)
+def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """An OIDC setting in symphony.config is unsafe, empty, or not in the documented form.
+
+    What it means: with tls_skip_verify, Symphony accepts any certificate from the provider. Without an issuer or a
+    client ID, users cannot log in. An issuer with https:// may get the scheme twice.
+
+    How it is seen: oidc.issuer, oidc.clientid (or apiclientid), oidc.uiclientid and oidc.tls_skip_verify. Nothing is
+    reported if oidc.enabled is false. The provider is not contacted; `symphony-doctor probe` does that.
+
+    What else it could be: a test installation with a self-signed provider. An issuer with a scheme may work, because
+    Symphony's documentation shows both forms. Mute the finding if logins work.
+
+    By hand: correct the setting on all nodes, and restart one node at a time.
+
+    Verify: log in with a browser, and with `cirata login`.
+    """
+    configs, gaps = _configured(cluster, "oidc")
+    yield from gaps
+    found: dict[_Doubt, list[str]] = {}
+    for node, config in configs.items():
+        for doubt in _doubts(config):
+            found.setdefault(doubt, []).append(node)
+    for doubt, nodes in found.items():
+        setting = SettingChange(doubt.key, "set" if doubt.value else "", doubt.value)
+        yield Finding(
+            title=f"{doubt.key} on {listing(nodes)} {doubt.state}",
+            detail=doubt.consequence,
+            subject=Subject("setting", f"{_FILE}/{doubt.key}"),
+            nodes=tuple(nodes),
+            evidence=tuple(_entry(node, configs[node], doubt) for node in nodes),
+            remedies=(edit(_FILE, nodes, doubt.change, setting=setting),),
+        )
+
+
+def _doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
+    oidc = config.oidc
+    if oidc.enabled is not None and not oidc.enabled.value:
+        return
+    if oidc.tls_skip_verify is not None and oidc.tls_skip_verify.value:
+        yield _NO_VERIFICATION
+    if _is_empty(config, "oidc.issuer") or (oidc.issuer is not None and oidc.issuer_url is None):
+        yield _NO_ISSUER
+    elif oidc.issuer is not None and "://" in oidc.issuer.value:
+        yield _SCHEME
+    if _is_empty(config, "oidc.clientid") and _is_empty(config, "oidc.apiclientid"):
+        yield _NO_CLIENT
+    if _is_empty(config, "oidc.uiclientid"):
+        yield _NO_UI_CLIENT
+
+
+def _entry(node: str, config: SymphonyConfig, doubt: _Doubt) -> EvidenceEntry:
+    setting = config.setting(doubt.key)
+    return EvidenceEntry(node, _where(config, doubt.key), doubt.expected, setting.shown if setting else "not set")
+
+
+def _configured(cluster: Cluster, block: str) -> tuple[dict[str, SymphonyConfig], tuple[Gap, ...]]:
+    """Return the files that have a block. An instance that still shows the setup wizard has no settings yet."""
+    configs, gaps = known(cluster, lambda node: node.symphony_config)
+    found = {
+        node: seen.value
+        for node, seen in configs.items()
+        if seen.value.has_identity and any(each.key.lower().partition(".")[0] == block for each in seen.value.settings)
+        if (whole := seen.value.setting(block)) is None or whole.shown == "{}"
+    }
+    if configs and not found:
+        gaps = (*gaps, Gap(None, Missing.of(Reason.LACKS, name=_FILE, detail=f"{block} block")))
+    return found, gaps
+
+
+def _is_empty(config: SymphonyConfig, key: str) -> bool:
+    """Tell whether a setting is absent, null or blank. A masked value is not, nor is a list with entries."""
+    below = [each for each in config.settings if f"{each.key.lower()}.".startswith(f"{key}.")]
+    return not below or below[-1].shown.strip('" ') in {"", "[]"} or below[-1].shown == "null"
+
+
+def _where(config: SymphonyConfig, key: str) -> str:
+    setting = config.setting(key)
+    return setting.where if setting else config.path

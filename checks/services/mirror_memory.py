@@ -1,0 +1,77 @@
+"""Memory for the mirrors that Symphony creates in the account of each user."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Same,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+)
+
+from ..common.terminating import known_of_staying
+from ..common.wording import IDENTITY, listing, size_setting, verb
+from ..remedies.commands import edit, restart
+
+_SUGGESTED = 256 * 2**20
+
+
+@check(
+    "SY005",
+    name="no-memory-for-mirrors",
+    severity=Severity.ERROR,
+    needs=(Kind.NATS_CONFIG, Kind.JETSTREAM),
+    explained_by=(*IDENTITY, Because("CF001", Same.NODES), Because("CF002", Same.NODES), Because("CF006", Same.NODES)),
+)
+def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """JetStream has no memory store, so Symphony cannot keep the mirrors of its users there.
+
+    What it means: each user reads Symphony's state through mirrors in the user's own account. These mirrors are kept in
+    memory. With a limit of 0, the server refuses to create them or to store messages in them. The NATS Helm chart sets
+    this limit unless its memory store is enabled.
+
+    How it is seen: max_mem or max_memory_store is 0 in the jetstream block, or a server reports a limit of 0 (JSZ). A
+    limit that is not set is not 0: the server then takes 75 % of the memory.
+
+    What else it could be: a limit that an included file or a variable sets. The evidence shows the place.
+
+    By hand: set the same limit on all nodes, and restart one node at a time. With the Helm chart, set
+    config.jetstream.memoryStore.enabled and maxSize.
+
+    Verify: `nats server report jetstream` shows a memory limit for every server.
+    """
+    configs, gaps = known_of_staying(cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem"))
+    yield from gaps
+    live, gaps = known_of_staying(cluster, lambda node: node.jetstream)
+    yield from gaps
+    blocks = {node: block for node, seen in configs.items() if (block := seen.value.jetstream) and block.enabled}
+    places = {node: seen.where for node, seen in live.items() if seen.value.enabled and seen.value.max_memory == 0}
+    places |= {node: block.where for node, block in blocks.items() if block.max_memory == 0}
+    if not places:
+        return
+    nodes = sorted(places)
+    corrected = [node for node in nodes if node in blocks and blocks[node].max_memory != 0]
+    limits = (*(each.max_memory or 0 for each in blocks.values()), *(each.value.max_memory for each in live.values()))
+    size = size_setting(max(0, *limits) or _SUGGESTED)
+    change = f"set max_mem, or max_memory_store, in the jetstream block to {size}"
+    yield Finding(
+        title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} no memory for the mirrors of users: "
+        "jetstream.max_mem is 0",
+        detail="Users read Symphony's state through mirrors in memory, which these servers cannot hold.",
+        subject=Subject("setting", "nats.config/jetstream.max_mem"),
+        nodes=tuple(nodes),
+        evidence=tuple(EvidenceEntry(node, places[node], "a memory limit above 0", "0") for node in nodes),
+        remedies=(
+            restart(nodes, "nats.config has a limit now, which the server reads at its start")
+            if corrected == nodes
+            else edit("nats.config", nodes, change, setting=SettingChange("jetstream.max_mem", "set", size)),
+        ),
+    )

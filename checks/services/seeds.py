@@ -1,0 +1,94 @@
+"""Seeds that other users of a node's host can read."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    ByHand,
+    Cluster,
+    EvidenceEntry,
+    FileAccess,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Reason,
+    Remedy,
+    Run,
+    Seen,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.wording import listing
+
+_UNKNOWN = Missing.of(Reason.UNKNOWN, detail="the mode of symphony.config on the node's host")
+_COPY = Missing.of(Reason.NOT_GIVEN, detail="unit or process uses the directory, so it may be a copy with other modes")
+
+
+@check("SY003", name="seeds-readable", severity=Severity.WARNING, needs=(Kind.SYMPHONY_CONFIG,))
+def seeds_readable(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Every user of a node's host can read the seeds in symphony.config.
+
+    What it means: with these seeds, anybody can issue credentials for the cluster, and read or change its data.
+
+    How it is seen: symphony.config contains a seed, other users may read the file, and they may enter every directory
+    above it. Only a directory that a unit, a process or a container uses counts, because a copy has other modes. Modes
+    inside a container or a pod are not judged. Neither are the file's group and access control lists.
+
+    What else it could be: a host that only administrators can log in to. Its other services can still read the file.
+
+    By hand: remove the permissions of other users. The user that runs Symphony must still be able to read the file, or
+    the next start fails. No restart is needed.
+
+    Verify: `sudo -u nobody head -c 1 symphony.config` is denied, and the same command as Symphony's user is not.
+    """
+    configs, gaps = known(cluster, lambda node: node.symphony_config)
+    yield from gaps
+    found: dict[str, FileAccess] = {}
+    unknown: dict[str, Missing] = {}
+    for node in cluster.nodes:
+        if node.name not in configs or not configs[node.name].value.seeds:
+            continue
+        access = configs[node.name].value.access
+        if access is None:
+            unknown[node.name] = _UNKNOWN
+        elif access.is_public and not _is_installed(node):
+            unknown[node.name] = _COPY
+        elif access.is_public:
+            found[node.name] = access
+    # no option of the doctor would supply these, so they are not gaps of a node
+    yield from (Gap(None, each) for each in dict.fromkeys(unknown.values()))
+    if found:
+        yield Finding(
+            title=f"Every user of the host can read the seeds in symphony.config on {listing(found)}",
+            detail="With these seeds, anybody can issue credentials for the cluster.",
+            subject=Subject("file", "symphony.config"),
+            nodes=tuple(found),
+            evidence=tuple(
+                EvidenceEntry(node, each.path, "no access for other users", f"mode {each.mode:04o}")
+                for node, each in found.items()
+            ),
+            remedies=(_restrict(found),),
+        )
+
+
+def _is_installed(node: Node) -> bool:
+    return isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
+
+
+def _restrict(found: dict[str, FileAccess]) -> Remedy:
+    steps: list[Run | ByHand] = []
+    for node, access in found.items():
+        # Symphony may be one of the other users, as with a file of root
+        if access.server_user is None:
+            heading = f"Make the user that runs Symphony the owner of {access.path}. Then run chmod o= on it"
+            steps.append(ByHand(node=node, heading=heading))
+            continue
+        if access.server_user not in {0, access.owner}:
+            steps.append(Run(("chown", str(access.server_user), access.path), as_root=True, node=node))
+        steps.append(Run(("chmod", "u+r,o=", access.path), as_root=True, node=node))
+    return Remedy(f"Remove the access of other users to symphony.config on {listing(found)}", tuple(steps))
