@@ -118,7 +118,7 @@ _SECONDS = {
     "test_next_start": 71, "test_hostile_names": 66, "test_data_loss": 64, "test_bad_servers": 58,
     "test_restart": 52, "test_replica_content": 39, "test_bundles": 39, "test_chaos": 37, "test_remedies": 37,
     "test_quiet_faults": 35, "test_deadlines": 35, "test_nats_cli": 34, "test_canaries": 32, "test_tls": 31,
-    "test_healthy": 31, "test_masked": 30, "test_places": 40,
+    "test_healthy": 31, "test_masked": 30, "test_places": 40, "test_real_proxies": 35,
     "test_untidy_fix": 90, "test_untidy_join": 80, "test_scaling": 120,
 }  # fmt: skip
 """What the longest files take, measured in December 2026: it decides the order alone."""

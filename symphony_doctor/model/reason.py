@@ -192,7 +192,7 @@ class Reason(StrEnum):
     NO_AFFINITY = "no affinity", State.ABSENT, "{detail}"
     """The detail is how a load balancer chooses a server instead, quoted from its configuration."""
     NOT_IN_PROXY_FILE = "not in the load balancer's file", State.NOT_ASKED, "{where}: {detail}"
-    """The detail is a whole sentence. A setting is in a file that was not given, or is chosen at run time."""
+    """The detail names the setting that the given files do not determine."""
     UNDECIDED = (
         "undecided by the configuration",
         State.UNREADABLE,
