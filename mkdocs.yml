@@ -40,6 +40,7 @@ nav:
       - Nodes on other hosts: ssh.md
       - Nodes in Docker and Kubernetes: containers.md
       - TLS: tls.md
+      - Symphony itself: symphony.md
       - Load balancer files: load-balancers.md
   - Repair and maintain:
       - Repairs: repairs.md
