@@ -46,15 +46,22 @@ def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
     """Read a Caddyfile. Raises ``FormatError`` with file and line."""
     tree = with_snippets(parse_tree(data, path), path)
     options = next((each for each in tree if not each.words), Line((), 1))
-    rest = [each for each in tree if each.words and each.name != "import" and not each.name.startswith("(")]
+    rest = list(filter(_is_of_site, tree))
     # the only site of a file needs no braces
     only = Line(rest[0].words, rest[0].number, tuple(rest[1:])) if rest and rest[0].block is None else None
+    shared = tuple(caddy_listeners.of_site(only, options, path, show)) if only else ()
     pools: list[Pool] = []
     for line in tree:
-        site = only if only is not None and line in rest else line
-        listeners = tuple(caddy_listeners.of_site(site, options, path, show))
-        pools += _pools(line, _Scope(" ".join(line.words), site, listeners), path, show)
+        if only is not None and _is_of_site(line):
+            scope = _Scope(" ".join(line.words), only, shared)
+        else:
+            scope = _Scope(" ".join(line.words), line, tuple(caddy_listeners.of_site(line, options, path, show)))
+        pools += _pools(line, scope, path, show)
     return Balancing(PROGRAM, tuple(pools))
+
+
+def _is_of_site(line: Line) -> bool:
+    return bool(line.words) and line.name != "import" and not line.name.startswith("(")
 
 
 def _pools(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> Iterator[Pool]:

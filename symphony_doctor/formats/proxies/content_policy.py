@@ -13,7 +13,7 @@ HEADER: Final = "content-security-policy"
 
 Policies: TypeAlias = Evidence[tuple[ContentPolicy, ...]]
 
-_VARIABLE: Final = re.compile(r"\$\{?\w+\}?|%\[[^\]]*\]|\{+[^{}]*\}+")
+_VARIABLE: Final = re.compile(r"\$\{?\w+\}?|%\[[^\]]{0,200}\]|\{\{?[^{}]*\}\}?")
 """Variables of nginx and Compose, expressions of HAProxy, placeholders of Caddy and templates of Traefik."""
 
 _SOURCE: Final = re.compile(
