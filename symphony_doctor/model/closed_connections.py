@@ -38,6 +38,7 @@ class ClientConnection(Struct, frozen=True):
     is_websocket: bool = False
     program: int = 0
     user: int = 0
+    is_doctor: bool = False
 
     @property
     def ended_at(self) -> float:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import zlib
-from collections import Counter
 from collections.abc import Awaitable, Callable
 
 from symphony_doctor.model.closed_connections import ClientConnection, Ending
@@ -53,11 +52,9 @@ async def history(ask: Ask, first: Connz) -> tuple[ClientConnection, ...] | None
         entries += more.value.connections or ()
     # a connection that ends between two requests moves others to the next page
     found = connections(Connz(tuple({each.cid: each for each in entries}.values())))
-    suspects = Counter(
-        each.host
-        for each in found
-        if each.ending in {Ending.TLS, Ending.NOT_NATS} or (each.program and each.lifetime >= _LONG_SECONDS)
-    )
+    suspects = {
+        each.host for each in found if not each.program or (each.lifetime >= _LONG_SECONDS and not each.is_doctor)
+    }
     if not suspects:
         return ()
     current = await ask("open", {"sort": "cid", "limit": _MOST})
@@ -67,11 +64,11 @@ async def history(ask: Ask, first: Connz) -> tuple[ClientConnection, ...] | None
 
 
 def connections(connz: Connz) -> list[ClientConnection]:
-    """Return the connections of NATS and WebSocket clients, except the doctor's and those that did nothing."""
+    """Return the connections of NATS and WebSocket clients, except those that did nothing."""
     found = []
     for each in connz.connections or ():
         end = each.stop or connz.now
-        is_client = each.kind in {"", "Client"} and each.type != "mqtt" and each.name != OWN_NAME
+        is_client = each.kind in {"", "Client"} and each.type != "mqtt"
         if not is_client or not each.ip or each.start is None or end is None:
             continue
         ending = _ending(each)
@@ -86,6 +83,7 @@ def connections(connz: Connz) -> list[ClientConnection]:
                     is_websocket=each.type == "websocket",
                     program=_hash(f"{each.lang} {each.name}") if each.has_connect else 0,
                     user=_hash(each.jwt) if each.jwt else 0,
+                    is_doctor=each.name == OWN_NAME,
                 )
             )
     return found

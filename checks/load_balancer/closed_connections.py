@@ -1,0 +1,277 @@
+"""What the closed connections of the servers show about a load balancer, without its file."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import pairwise
+from statistics import median
+
+from msgspec import Struct
+from symphony_doctor.api import (
+    Because,
+    ClientConnection,
+    Cluster,
+    Ending,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Port,
+    Reason,
+    Remedy,
+    Same,
+    Server,
+    SettingChange,
+    Severity,
+    Subject,
+    check,
+    known,
+)
+
+from ..common.cuts import Cut, Limit, find_cut
+from ..common.wording import listing
+from ..remedies.commands import edit, report
+
+_CLOSED = report("connections", "--state", "closed")
+
+
+class _Origin(Struct, frozen=True):
+    """The connections from one address to one kind of port, each with its node."""
+
+    host: str
+    is_websocket: bool
+    nodes: dict[ClientConnection, str]
+
+    @property
+    def name(self) -> str:
+        return f"{'WebSocket' if self.is_websocket else 'NATS'} connections from {self.host}"
+
+
+def _origins(cluster: Cluster) -> tuple[list[_Origin], dict[str, Server], list[Gap]]:
+    servers, unknown = known(cluster, lambda node: node.server)
+    gaps = list(unknown)
+    found: dict[tuple[str, bool], dict[ClientConnection, str]] = {}
+    for node, seen in sorted(servers.items()):
+        if seen.value.recent_connections is None:
+            gaps.append(Gap(node, Missing.of(Reason.UNKNOWN, detail="the closed connections")))
+        for each in seen.value.recent_connections or ():
+            found.setdefault((each.host, each.is_websocket), {})[each] = node
+    return [_Origin(*key, found[key]) for key in sorted(found)], {n: s.value for n, s in servers.items()}, gaps
+
+
+@check(
+    "LB012",
+    name="lb-connections-cut",
+    severity=Severity.WARNING,
+    needs=(Kind.SERVER,),
+    explained_by=(Because("LB008", Same.CLUSTER),),
+)
+def lb_connections_cut(
+    cluster: Cluster, *, least_connections: float = 4, recent_seconds: float = 600
+) -> Iterator[Finding | Gap]:
+    """The connections from one address end after the same idle time, or at the same age.
+
+    What it means: a load balancer, a proxy or a firewall ends them. Browsers and other clients must reconnect often,
+    and miss the messages in between. Many load balancers close a connection after 60 idle seconds, but a server sends a
+    ping only every 2 minutes.
+
+    How it is seen: each server remembers its closed connections (CONNZ). At least least_connections of one address
+    ended after the same time, the last one within recent_seconds, and hardly any lasted longer. Clients that leave by
+    themselves do not count. For an idle timeout, the time must count from the server's first ping, or from the last
+    message of browsers or different programs. For a maximum lifetime, different clients must be affected and reconnect.
+    A timeout that drops connections silently shows as 'Stale Connection' after the same idle time.
+
+    What else it could be: the clients have their own read timeout. Several programs on one host leave after the
+    same time and start again.
+
+    By hand: raise the timeout of the load balancer at that address. If you cannot change an idle timeout, set
+    ping_interval on all nodes to a third of it.
+
+    Verify: `nats server report connections` shows connections from that address with a longer uptime.
+    """
+    origins, servers, gaps = _origins(cluster)
+    yield from gaps
+    interval = max(map(_ping_interval, servers.values()), default=0.0)
+    cuts: dict[tuple[Limit, int, bool], list[tuple[_Origin, Cut]]] = {}
+    for origin in origins:
+        cut = find_cut(origin.nodes, interval, least_connections)
+        if cut is not None and cluster.observed_at - cut.last_at <= max(recent_seconds, 2 * cut.seconds):
+            # a cloud load balancer has several addresses
+            cuts.setdefault((cut.limit, round(cut.seconds), origin.is_websocket), []).append((origin, cut))
+    for (limit, seconds, _), found in cuts.items():
+        yield _cut(cluster, limit, seconds, found, interval)
+
+
+def _ping_interval(server: Server) -> float:
+    """Return the seconds between the pings of a server, or its default."""
+    return float(dict(server.settings).get("ping_interval", "").removesuffix("s") or 0) or 120.0
+
+
+def _cut(cluster: Cluster, limit: Limit, seconds: int, found: list[tuple[_Origin, Cut]], interval: float) -> Finding:
+    first = found[0][0]
+    hosts = listing((origin.host for origin, _ in found), 3)
+    who = _Origin(hosts, first.is_websocket, {}).name
+    counts = Counter(origin.nodes[each] for origin, cut in found for each in cut.connections)
+    pings = f"The nodes send a ping only every {interval:g} s"
+    title, cause, change = {
+        Limit.IDLE: (
+            f"{who} are closed after {seconds} s of idle time",
+            f"A load balancer or proxy has an idle timeout. {pings}",
+            f"Raise the idle timeout of the load balancer at {hosts} to at least {3 * interval:g} s",
+        ),
+        Limit.LIFETIME: (
+            f"{who} are closed after a lifetime of {seconds} s",
+            "A load balancer or proxy limits the lifetime of connections, so pings do not help",
+            f"Raise the maximum connection duration or request timeout of the load balancer at {hosts} to 24 hours",
+        ),
+        Limit.SILENT: (
+            f"{who} stop responding to pings when they are idle",
+            f"A load balancer or firewall probably drops idle connections without closing them. {pings}",
+            f"Raise the idle timeout of the load balancer or firewall at {hosts} to at least {3 * interval:g} s",
+        ),
+    }[limit]
+    remedies = [Remedy(f"{change}. This shows the connections", (_CLOSED,))]
+    if limit is not Limit.LIFETIME:
+        remedies.append(_ping_more_often(cluster, max(1, int((seconds if limit is Limit.IDLE else interval) // 3))))
+    return Finding(
+        title=title,
+        detail=f"{cause}. {'Browsers' if first.is_websocket else 'Clients'} miss messages until they reconnect.",
+        subject=Subject("setting", f"{first.name}: {limit.name.lower()}"),
+        nodes=tuple(sorted(counts)),
+        evidence=tuple(
+            EvidenceEntry(node, "CONNZ", "connections that stay open", f"{count} ended after about {seconds} s")
+            for node, count in sorted(counts.items())
+        ),
+        remedies=tuple(remedies),
+    )
+
+
+def _ping_more_often(cluster: Cluster, seconds: int) -> Remedy:
+    return edit(
+        "nats.config",
+        (node.name for node in cluster.nodes),
+        f'if you cannot change that timeout, set ping_interval: "{seconds}s"',
+        setting=SettingChange("ping_interval", "set", f'"{seconds}s"'),
+    )
+
+
+@check(
+    "LB013",
+    name="lb-connections-fail",
+    severity=Severity.WARNING,
+    needs=(Kind.SERVER,),
+    explained_by=(
+        *(Because(code, Same.CLUSTER, severity=Severity.ERROR) for code in ("LB004", "LB007")),
+        *(Because(code, Same.NODES) for code in ("SV016", "SV011")),
+        Because("SV003", Same.NODES, severity=Severity.ERROR),
+    ),
+)
+def lb_connections_fail(
+    cluster: Cluster, *, least_attempts: float = 8, recent_seconds: float = 300
+) -> Iterator[Finding | Gap]:
+    """All connections from one address fail before the login: in the TLS handshake, or because they are not NATS.
+
+    What it means: no client gets through that address. Usually it is a load balancer that adds a PROXY protocol
+    header, ends TLS itself, or starts TLS or HTTP toward the NATS port. A NATS port needs plain TCP forwarding.
+
+    How it is seen: each server remembers its closed connections (CONNZ). At least least_attempts from one address
+    failed since its last login, the last one within recent_seconds. Attempts at a regular interval are
+    health checks. They are only a note if they send data that the server rejects, and otherwise not reported.
+
+    What else it could be: a port scan. A client on that host has wrong TLS settings.
+
+    By hand: turn off the PROXY protocol and TLS in the load balancer's listener for the NATS port.
+
+    Verify: `symphony-doctor run --url nats://HOST:PORT` with the address of the load balancer.
+    """
+    origins, servers, gaps = _origins(cluster)
+    yield from gaps
+    for ending in (Ending.TLS, Ending.NOT_NATS):
+        found = {True: list[tuple[_Origin, list[ClientConnection]]](), False: []}
+        for origin in origins:
+            failed = _failures(origin, ending)
+            if len(failed) >= least_attempts and cluster.observed_at - failed[-1].ended_at <= recent_seconds:
+                found[_is_health_check(origin, failed)].append((origin, failed))
+        if found[False]:
+            yield _failing(ending, found[False], servers, Severity.WARNING)
+        elif found[True] and ending is Ending.NOT_NATS:
+            yield _failing(ending, found[True], servers, Severity.INFO)
+
+
+def _failures(origin: _Origin, ending: Ending) -> list[ClientConnection]:
+    """Return the failed connections of an address that no working client contradicts, oldest first."""
+    # the doctor fails some handshakes itself when it reads certificates, or tries TLS on a slow port
+    if any(each.is_doctor for each in origin.nodes):
+        return []
+    failed = sorted((each for each in origin.nodes if each.ending is ending), key=lambda each: each.started_at)
+    logins = {origin.nodes[each]: each for each in sorted(origin.nodes, key=lambda e: e.started_at) if each.program}
+    if ending is Ending.TLS and failed:
+        # a TCP health check fails the handshake too, while the clients of its load balancer work
+        is_working = any(each.program and each.ended_at > failed[0].started_at + _LINGERING for each in origin.nodes)
+        return [] if is_working else failed
+    return [
+        each for each in failed if (last := logins.get(origin.nodes[each])) is None or last.started_at < each.started_at
+    ]
+
+
+_LINGERING = 1.0
+_FASTEST_CHECK = 0.4
+_MOST_CHECKERS = 8
+_REGULAR = 0.75
+
+
+def _is_health_check(origin: _Origin, failed: list[ClientConnection]) -> bool:
+    """Tell whether attempts come at regular intervals on most nodes. One address can have several checkers."""
+    starts: dict[str, list[float]] = {}
+    for each in failed:
+        starts.setdefault(origin.nodes[each], []).append(each.started_at)
+    return 2 * sum(len(times) for times in starts.values() if _is_regular(times)) >= len(failed)
+
+
+def _is_regular(times: list[float]) -> bool:
+    if len(times) < 2:  # noqa: PLR2004 - one attempt has no interval
+        return True
+    mean = (times[-1] - times[0]) / (len(times) - 1)
+    if mean < _FASTEST_CHECK:
+        return False
+    for checkers in range(1, max(1, min(_MOST_CHECKERS, len(times) // 3)) + 1):
+        gaps = [later - earlier for first in range(checkers) for earlier, later in pairwise(times[first::checkers])]
+        period = median(gaps)
+        near = sum(abs(gap - period) <= max(0.25 * period / checkers, 0.05 * period) for gap in gaps)
+        if period >= _FASTEST_CHECK and near >= _REGULAR * len(gaps):
+            return True
+    return False
+
+
+def _failing(
+    ending: Ending, found: list[tuple[_Origin, list[ClientConnection]]], servers: dict[str, Server], severity: Severity
+) -> Finding:
+    hosts = listing(dict.fromkeys(origin.host for origin, _ in found), 3)
+    counts = Counter(origin.nodes[each] for origin, failed in found for each in failed)
+    has_tls = any((listener := servers[node].listener(Port.CLIENT)) and listener.tls for node in counts)
+    if ending is Ending.TLS:
+        what, cause = "fail the TLS handshake", "adds a PROXY protocol header or ends TLS itself"
+    else:
+        what = "send data that is not NATS"
+        cause = f"adds a PROXY protocol header, or uses {'HTTP' if has_tls else 'TLS or HTTP'} toward the nodes"
+    effect = "No client gets through." if severity is Severity.WARNING else "They come as regularly as a health check."
+    return Finding(
+        title=f"All connections from {hosts} to {listing(sorted(counts))} {what}",
+        detail=f"{effect} If this is a load balancer, it probably {cause}.",
+        subject=Subject("setting", f"connections that {what}"),
+        nodes=tuple(sorted(counts)),
+        evidence=tuple(
+            EvidenceEntry(node, "CONNZ", "clients that log in", f"{count} attempts without a login")
+            for node, count in sorted(counts.items())
+        ),
+        remedies=(
+            Remedy(
+                f"Let the load balancer at {hosts} forward the NATS port as plain TCP, without the PROXY protocol and "
+                "without ending TLS. If it is a client, correct its port and TLS settings. This shows the attempts",
+                (_CLOSED,),
+            ),
+        ),
+        severity=severity,
+    )
