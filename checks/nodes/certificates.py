@@ -1,8 +1,9 @@
-"""Certificates of NATS, WebSocket and UI ports: valid, and valid for some time yet."""
+"""Certificates of NATS, WebSocket and UI ports: their dates and their chains."""
 
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    Because,
     Certificate,
     Cluster,
     EvidenceEntry,
@@ -10,20 +11,22 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Missing,
     Port,
     PortCertificate,
+    Same,
     Seen,
     Severity,
     Subject,
     check,
+    incomplete_chains,
     known,
 )
 
+from ..common.chains import PORT_NAMES, by_issuer, chain_finding
 from ..common.trust import renew, validity
 from ..common.wording import listing, verb
 from ..remedies.commands import restart
-
-_LABELS = {Port.CLIENT: "client", Port.ROUTE: "route", Port.WEBSOCKET: "WebSocket", Port.UI: "UI"}
 
 
 @check("SV003", name="tls-expiry", severity=Severity.ERROR, needs=(Kind.CERTIFICATES,), repairs_start=True)
@@ -64,7 +67,7 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
             continue
         severity, words = said
         nodes = tuple(sorted({name for name, _ in entries}))
-        ports = [_LABELS[port] for port in Port if any(entry.port is port for _, entry in entries)]
+        ports = [PORT_NAMES[port] for port in Port if any(entry.port is port for _, entry in entries)]
         renewed = sorted(
             {entry.where for name in nodes for entry in values[name].value if _replaces(entry, certificate, entries)}
         )
@@ -77,7 +80,7 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
             nodes=nodes,
             evidence=tuple(
                 EvidenceEntry(
-                    name, entry.where, f"valid for at least {soon_days} days", f"{_LABELS[entry.port]} port: {words}"
+                    name, entry.where, f"valid for at least {soon_days} days", f"{PORT_NAMES[entry.port]} port: {words}"
                 )
                 for name, entry in entries
             ),
@@ -98,3 +101,41 @@ def _replaces(entry: PortCertificate, old: Certificate, of: list[tuple[str, Port
         and entry.certificate.value.not_after > old.not_after
         and any(each.port is entry.port and each.live for _, each in of)
     )
+
+
+@check(
+    "SV016",
+    name="tls-chain",
+    severity=Severity.ERROR,
+    needs=(Kind.CERTIFICATES,),
+    explained_by=(Because("RT007", Same.SUBJECT),),
+    repairs_start=True,
+)
+def tls_chain(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The certificate chain of a NATS, WebSocket or UI port is incomplete: an intermediate certificate is missing.
+
+    What it means: clients that trust the root CA refuse the node with 'certificate signed by unknown authority'. Some
+    browsers download the missing certificate, so the problem may show only in other clients.
+
+    How it is seen: the doctor reads all certificates that a port presents, and those in cert_file. The issuer is not
+    among them, and neither --tlsca nor the system trusts it. In addition, the certificate is from a public CA, or the
+    same CA certificates accept that port of another node. RT007 reports the same for routes.
+
+    What else it could be: the issuer is the root of another CA. A certificate does not show that.
+
+    By hand: append the intermediate certificate to cert_file, and restart Symphony. With certbot, use fullchain.pem
+    instead of cert.pem. The clients need no change.
+
+    Verify: `grep -c 'BEGIN CERTIFICATE' FILE` counts at least 2, and `symphony-doctor run` logs in on that node.
+    """
+    values, gaps = known(cluster, lambda node: node.certificates)
+    yield from gaps
+    for name, seen in sorted(values.items()):
+        unread = (each.certificate for each in seen.value if each.port is not Port.ROUTE)
+        yield from (Gap(name, each) for each in unread if isinstance(each, Missing) and not each.is_absence)
+    for chains in by_issuer(each for each in incomplete_chains(cluster) if not each.on_routes):
+        ports = [PORT_NAMES[port] for port in Port if any(each.entry.port is port for each in chains)]
+        when = "" if any(each.entry.live for each in chains) else " after the next start"
+        yield chain_finding(
+            cluster, chains, f"Clients refuse the {listing(ports)} {verb(len(ports), 'port', 'ports')}{when}."
+        )

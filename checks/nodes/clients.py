@@ -136,11 +136,35 @@ _HANDSHAKES = {
         "Clients do not trust the certificate of {}",
         "Give the clients the CA certificate that signed it, or reissue it with a CA and a name that they accept",
     ),
+    "time": (
+        "Clients report that the certificate of {} has expired",
+        "Renew the certificate and its intermediate certificate. If both are valid, correct the clocks of the clients",
+    ),
+    "client ca": (
+        "The certificates of clients of {} have an incomplete chain, or are from another CA",
+        "Append the intermediate certificate to the certificate file of these clients, or add their CA to tls.ca_file",
+    ),
+    "client time": ("Clients show an expired certificate to {}", "Renew the certificates of these clients"),
+    "client role": (
+        "The certificates of clients of {} lack the key usage clientAuth",
+        "Reissue the certificates of these clients with clientAuth",
+    ),
+    "client rsa": (
+        "The certificates of clients of {} have an insecure signature",
+        "Reissue the certificates of these clients with a SHA-256 signature",
+    ),
+    "client key": (
+        "The certificates of clients of {} are not in pinned_certs",
+        "Add the hashes of their public keys to tls.pinned_certs",
+    ),
     "no certificate": (
         "Clients show no certificate to {}",
         "Give the clients a certificate, or turn off verify in the tls block of nats.config",
     ),
-    "no TLS": ("Clients connect to {} without TLS", "Turn on TLS in these clients: use tls:// addresses"),
+    "no TLS": (
+        "Clients connect to {} without TLS",
+        "Use tls:// addresses in these clients. A load balancer must forward plain TCP, without the PROXY protocol",
+    ),
     "old version": (
         "Clients of {} use an old version of TLS",
         "Update these clients to TLS 1.2 or newer",
@@ -148,13 +172,15 @@ _HANDSHAKES = {
 }
 """By the reason in the log, the title and what to do."""
 
+_APPEND = "If an intermediate CA signed the certificate, append the intermediate certificate to cert_file"
+
 
 @check(
     "SV011",
     name="client-tls",
     severity=Severity.WARNING,
     needs=(Kind.LOG,),
-    explained_by=(Because("SV003", Same.NODES, severity=Severity.ERROR),),
+    explained_by=(Because("SV003", Same.NODES, severity=Severity.ERROR), Because("SV016", Same.NODES)),
 )
 def client_tls(cluster: Cluster, *, least_attempts: float = 3, recent_seconds: float = 300) -> Iterator[Finding | Gap]:
     """Clients cannot connect, because the TLS handshake fails.
@@ -187,13 +213,16 @@ def _handshakes(cluster: Cluster, reason: str, failed: dict[str, list[LogEvent]]
     title, change = _HANDSHAKES[reason]
     nodes = tuple(failed)
     hosts = listing(dict.fromkeys(event.peer for events in failed.values() for event in events), 3)
-    issuers = dict.fromkeys(
-        found.certificate.value.issuer
+    certificates = [
+        found.certificate.value
         for node in cluster.nodes
         if node.name in failed and isinstance(node.certificates, Seen)
         for found in node.certificates.value
         if found.port is Port.CLIENT and isinstance(found.certificate, Seen)
-    )
+    ]
+    issuers = dict.fromkeys(each.issuer for each in certificates)
+    if reason == "untrusted" and any(each.chain and each.chain.may_lack_intermediate for each in certificates):
+        change = f"{_APPEND}. Otherwise {change[0].lower()}{change[1:]}"
     signed = f" {listing(issuers)} signed the certificate." if reason == "untrusted" and issuers else ""
     return Finding(
         title=title.format(listing(nodes)),

@@ -25,6 +25,7 @@ from symphony_doctor.api import (
     on_each,
 )
 
+from ..common.handshakes import TLS, handshake_cause
 from ..common.ongoing_complaints import Complaint, current_logs, ongoing_complaints
 from ..common.wording import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, account_words, listing, verb
 from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, probe_port, read_log, show
@@ -281,7 +282,7 @@ def log_route_errors(
     What else it could be: the other node is down or restarting.
 
     By hand: the log line contains the reason: a different cluster.name, a duplicate server_name, a certificate, a
-    password, or an unreachable address.
+    password, or an unreachable address. If the line states what is wrong with a certificate, the finding names that.
 
     Verify: `nats server list` shows the same number of routes for every server.
     """
@@ -291,12 +292,14 @@ def log_route_errors(
     for each in ongoing_complaints(
         cluster, logs, LogKind.ROUTE, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds
     ):
-        by_reason.setdefault(each.event.about, []).append(each)
+        by_reason.setdefault(TLS if each.event.about.startswith(TLS) else each.event.about, []).append(each)
     for reason, found in sorted(by_reason.items()):
         nodes = _nodes(found)
-        peers = sorted({each.event.peer for each in found if each.event.peer})
+        cause, stating = handshake_cause(found) or (None, found)
+        peers = sorted({each.event.peer for each in stating if each.event.peer})
         yield Finding(
-            title=f"The log of {listing(nodes)} still reports route errors: {_REASONS.get(reason, reason)}",
+            title=f"The log of {listing(nodes)} still reports route errors: "
+            + (cause.words if cause else _REASONS.get(reason, reason)),
             detail=f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."
             if peers
             else "The log does not name the remote peer.",
@@ -304,6 +307,7 @@ def log_route_errors(
             nodes=nodes,
             evidence=tuple(each.entry("stable routes") for each in found),
             remedies=(
+                *((cause.remedy,) if cause else ()),
                 Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,)),
                 *_port_probes(nodes, peers),
                 _read_on(nodes),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import permutations
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -17,6 +18,7 @@ from symphony_doctor.api import (
     Inspect,
     Iterator,
     Kind,
+    LogKind,
     Missing,
     Node,
     NodePath,
@@ -31,12 +33,16 @@ from symphony_doctor.api import (
     Signer,
     Subject,
     check,
+    incomplete_chains,
     is_address,
     known,
     on_each,
 )
 
-from ..common.route_targets import host_of
+from ..common.chains import by_issuer, chain_finding, nodes_of
+from ..common.handshakes import handshake_cause
+from ..common.ongoing_complaints import current_logs, ongoing_complaints
+from ..common.route_targets import are_connected, host_of
 from ..common.trust import renew, validity
 from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit
@@ -65,7 +71,9 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     alternative names of each certificate with the host in the route, and its dates with the clock of this machine. For
     a route with an IP address, the server also accepts the first host name of its other routes. In the nodes'
     directories, the certificate of each node must be signed by a CA certificate in tls.ca_file of the others. On a
-    route, each server is also a TLS client, so its certificate needs the key usages serverAuth and clientAuth.
+    route, each server is also a TLS client, so its certificate needs the key usages serverAuth and clientAuth. A
+    chain without its intermediate certificate is reported as incomplete (see SV016). If a route is missing and the
+    certificates show no cause, the doctor reports the cause that the log states.
 
     What else it could be: TLS is being enabled one node at a time.
 
@@ -78,12 +86,51 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     routes, gaps = known(cluster, lambda node: node.configured_routes)
     yield from gaps
-    yield from _one_sided(sides)
     yield from _unseen(sides, routes)
-    yield from _wrong_host(routes)
-    yield from _out_of_time(routes, cluster.observed_at)
-    yield from _wrong_usage(cluster, sides)
-    yield from _untrusted(cluster, sides)
+    incomplete = [each for each in incomplete_chains(cluster) if each.on_routes and cluster.size > 1]
+    found = [
+        *_one_sided(sides),
+        *_wrong_host(routes),
+        *_out_of_time(routes, cluster.observed_at),
+        *_wrong_usage(cluster, sides),
+        *(chain_finding(cluster, chains, _effect(cluster, nodes_of(chains))) for chains in by_issuer(incomplete)),
+        *_untrusted(cluster, sides, nodes_of(incomplete)),
+    ]
+    yield from found or _logged(cluster)
+
+
+def _effect(cluster: Cluster, names: tuple[str, ...]) -> str:
+    """Return the consequence of a refused certificate. Open routes outlast it."""
+    nodes = [node for node in cluster.nodes if node.name in names]
+    if any(are_connected(node, other) for node in nodes for other in cluster.nodes if other is not node):
+        return f"The routes are still up, but {listing(names)} cannot rejoin the cluster after a restart."
+    return f"The servers refuse new routes to and from {listing(names)}."
+
+
+def _logged(cluster: Cluster) -> Iterator[Finding]:
+    """Report the cause that the logs state for a missing route, where the certificates do not show it."""
+    logs, _ = current_logs(cluster)
+    stated = handshake_cause(ongoing_complaints(cluster, logs, LogKind.ROUTE, lasts_seconds=0, silent_seconds=60))
+    if stated is None:
+        return
+    cause, complaints = stated
+    logging = {each.node for each in complaints}
+    apart = {
+        each.name
+        for one, other in permutations((node for node in cluster.nodes if node.is_up), 2)
+        if one.name in logging and isinstance(one.routes, Seen) and not are_connected(one, other)
+        for each in (one, other)
+    }
+    if apart:
+        peers = listing(sorted({each.event.peer for each in complaints}))
+        yield Finding(
+            title=f"Routes fail because {cause.words}",
+            detail=f"The log of {listing(sorted(logging))} reports this for {peers}.",
+            subject=Subject("route", "TLS in the log"),
+            nodes=tuple(sorted(apart)),
+            evidence=tuple(each.entry("a TLS handshake that succeeds") for each in complaints),
+            remedies=(cause.remedy,),
+        )
 
 
 def _one_sided(sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
@@ -120,7 +167,7 @@ def _one_sided(sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
     )
 
 
-def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Finding]:
+def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]], incomplete: tuple[str, ...]) -> Iterator[Finding]:
     """Report nodes whose certificate the others do not accept, or that do not accept those of the others."""
     trusts: dict[str, RouteTrust] = {}
     for node in cluster.nodes:
@@ -129,6 +176,7 @@ def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Findi
             trusts[node.name] = trust
     yield from _expired_authorities(trusts, cluster.observed_at)
     groups: list[list[str]] = []
+    trusts = {name: trust for name, trust in trusts.items() if name not in incomplete}
     for name, trust in trusts.items():
         # both sides of a route verify each other
         for group in groups:
@@ -150,7 +198,7 @@ def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]]) -> Iterator[Findi
             if refused
             else f"{name} rejects the route certificates of {listing(kept)}",
             detail=(f"{name} also rejects their certificates. " if refused and refuses else "")
-            + f"The CA certificates differ, so {name} has no route to the other nodes.",
+            + f"The CA certificates differ. {_effect(cluster, (name,))}",
             subject=Subject("node", name),
             nodes=(name,),
             evidence=(

@@ -126,7 +126,7 @@ def _chain(found: x509.Certificate, others: Iterable[bytes]) -> Chain:
         if isinstance(extension, x509.CertificatePolicies):
             is_public = any(each.policy_identifier.dotted_string.startswith(_PUBLIC_POLICIES) for each in extension)
         elif isinstance(extension, x509.AuthorityInformationAccess):
-            method = x509.AuthorityInformationAccessOID.CA_ISSUERS
+            method = x509.oid.AuthorityInformationAccessOID.CA_ISSUERS
             urls = [str(each.access_location.value) for each in extension if each.access_method == method]
     return Chain(tuple(signers), is_public, next((url[:_LONGEST] for url in urls if url.startswith("http")), ""))
 

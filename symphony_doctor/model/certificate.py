@@ -22,7 +22,7 @@ class Port(StrEnum):
 class Signer(Struct, frozen=True):
     """A certificate that signs others: its name, and its key id in hex (empty if unknown).
 
-    ``not_after`` is its expiry in Unix seconds, and ``is_root`` tells whether it signed itself. Both are ``None``
+    ``not_after`` is its expiry in Unix seconds, and ``is_root`` is true if it signed itself. Both are ``None``
     unless the certificate itself was read.
     """
 
@@ -48,6 +48,12 @@ class Chain(Struct, frozen=True):
     issuer_url: str = ""
     trusted: Signer | None = None
     """the signer that ``--tlsca`` or the doctor's system trusts, if there is one"""
+
+    @property
+    def may_lack_intermediate(self) -> bool:
+        """Tell whether the certificate came alone, and its issuer may be an intermediate CA."""
+        issuer = self.trusted or self.signers[0]
+        return len(self.signers) == 1 and not issuer.is_root
 
 
 class Certificate(Struct, frozen=True):

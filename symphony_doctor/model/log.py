@@ -15,8 +15,9 @@ class LogKind(StrEnum):
 
     quorum: JetStream waits for its quorum. account: an account has no JetStream (err_code 10039), by its key
     or name. bucket: a key-value bucket was not created, by its name. route: a route is refused or not made,
-    by the reason. route-lost: the connections of a route to ``peer`` broke; those that break together count
-    once. stream-deleted: the server deleted a stream that the meta group did not know, by account and name;
+    by the reason; a second word after ``TLS`` states why a certificate was refused.
+    route-lost: the connections of a route to ``peer`` broke; those that break together count once.
+    stream-deleted: the server deleted a stream that the meta group did not know, by account and name;
     its ``peer`` is ``NEW_META_GROUP`` where the server had just begun a new meta group, or had run without one.
     meta-leader: the meta group has a new leader; only frequent changes are a problem.
     reload: the server refused to reload its configuration, by the reason; only the last one since its start.
@@ -25,7 +26,8 @@ class LogKind(StrEnum):
     origin: the server refused a browser, because the address of its page is not allowed for WebSockets.
     stalled: the server needed more than 2 seconds to process the data from one connection.
     client-tls: the TLS handshake with a client failed, by ``untrusted`` (the client does not trust the certificate),
-    ``no certificate``, ``no TLS`` or ``old version``; ``peer`` is the client's host.
+    ``time`` (the client finds it expired), ``no certificate``, ``no TLS``, ``old version``, or ``client`` and a word
+    for a refused client certificate; ``peer`` is the client's host.
     client-denied: a client may not do something, such as ``publish to orders.new``; ``peer`` is the name that it gives
     itself, else its user.
     resolver: the server cannot store or read the JWT of an account, by its key; ``peer`` is the directory, empty where

@@ -19,7 +19,7 @@ class IncompleteChain(Struct, frozen=True):
     """A certificate of a node whose chain ends before it reaches a trusted CA.
 
     With ``on_routes``, the other nodes refuse it; otherwise clients do. Without ``is_certain``, the issuer may also be
-    a root CA that nobody trusts.
+    an untrusted root CA.
     """
 
     node: str
@@ -84,7 +84,7 @@ class _Evidence:
         self._signers.update(each for chain in chains for each in (*chain.signers, chain.trusted) if each)
 
     def may_be_incomplete(self, chain: Chain) -> bool:
-        """Tell whether the issuer's certificate is missing, and is not known to be a root."""
+        """Tell whether the issuer's certificate is missing, and may be that of an intermediate CA."""
         if any(each.is_root and each.matches(chain.signers[-1]) for each in self._signers):
             return False
         return len(chain.signers) == 1 or self.is_intermediate(chain)

@@ -97,7 +97,20 @@ _BUCKET: Final = lazy_pattern(
     r"""ailed to create KV(?: bucket)?:? ["'\\]*(?!context\b|bucket\b|store\b|error\b|\w+=)([A-Za-z0-9_-]{1,255})"""
 )
 _TLS_CLIENT: Final = lazy_pattern(r"(?:^|\s)(\S{1,255}):\d{1,5}(?: - [cw]id:\d|: )")
+_CERTIFICATE_ERRORS: Final = (
+    ("contain any IP SANs", "ip"),
+    ("relies on legacy Common Name", "cn"),
+    ("not valid for any names", "cn"),
+    ("certificate is valid for ", "host"),
+    ("has expired or is not yet valid", "time"),
+    ("incompatible key usage", "role"),
+    ("insecure algorithm", "rsa"),
+    ("signed by unknown authority", "ca"),
+    ("certificate not pinned", "key"),
+)
+"""Why a server refuses a certificate (crypto/x509), each with a word that ``--anonymize`` keeps."""
 _TLS_REASONS: Final = (
+    ("remote error: tls: expired certificate", "time"),
     ("certificate authority", "untrusted"),
     ("remote error: tls: bad certificate", "untrusted"),
     ("remote error: tls: unknown certificate", "untrusted"),
@@ -244,8 +257,13 @@ def stored_streams(start: bytes) -> frozenset[str]:
     )
 
 
+def _certificate_error(message: str) -> str | None:
+    return next((word for mark, word in _CERTIFICATE_ERRORS if mark in message), None)
+
+
 def _of_tls_client(message: str) -> Statement | None:
-    reason = next((reason for mark, reason in _TLS_REASONS if mark in message), None)
+    cause = _certificate_error(message)
+    reason = f"client {cause}" if cause else next((reason for mark, reason in _TLS_REASONS if mark in message), None)
     client = _TLS_CLIENT.search(message)
     return Statement(LogKind.CLIENT_TLS, reason, client[1]) if reason and client else None
 
@@ -266,6 +284,8 @@ def _of_route(message: str) -> Statement | None:
     lost = _LOST_ROUTE.search(text)
     if lost is not None:
         return Statement(LogKind.ROUTE_LOST, "", lost[1] or host)
+    if cause := _certificate_error(text):
+        return Statement(LogKind.ROUTE, f"TLS {cause}", host)
     return next((Statement(LogKind.ROUTE, reason, host) for mark, reason in _ROUTE_REASONS if mark in text), None)
 
 

@@ -1,0 +1,76 @@
+"""Causes of failed TLS handshakes between servers, as their logs state them, and the remedy for each."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+from symphony_doctor.api import Remedy
+
+from .ongoing_complaints import Complaint
+
+TLS = "TLS"
+"""The first word of ``LogEvent.about`` for a route that fails in the handshake. A second word names the cause."""
+
+_RESTART = "Then restart Symphony there, one node at a time"
+
+
+class HandshakeCause(Struct, frozen=True):
+    """Why handshakes fail, as a clause, and what to change."""
+
+    words: str
+    change: str
+
+    @property
+    def remedy(self) -> Remedy:
+        """Return the remedy. It has no commands, because a log names the other node only by an address."""
+        return Remedy(f"{self.change}. {_RESTART}", ())
+
+
+_CAUSES = {
+    "ip": HandshakeCause(
+        "a certificate does not contain the IP address of its node (no IP SAN)",
+        "Reissue the certificates with the IP address of each node as an alternative name. Or use host names from the "
+        "certificates in cluster.routes and cluster.advertise on all nodes",
+    ),
+    "host": HandshakeCause(
+        "a certificate is not valid for the host in its route",
+        "Reissue the certificate of that node with the host of its route as an alternative name. Or use a name from "
+        "the certificate in cluster.routes and cluster.advertise",
+    ),
+    "cn": HandshakeCause(
+        "a certificate has no alternative names",
+        "Reissue the certificate of that node with its host as an alternative name: servers ignore the common name",
+    ),
+    "time": HandshakeCause(
+        "a certificate has expired or is not valid yet",
+        "Compare the dates in the log line with the clocks of the nodes. Renew the certificate or its CA certificate",
+    ),
+    "role": HandshakeCause(
+        "a certificate lacks a key usage",
+        "Reissue the certificate of that node with the key usages serverAuth and clientAuth",
+    ),
+    "ca": HandshakeCause(
+        "a certificate chain is incomplete, or from another CA",
+        "Append the intermediate certificate to cert_file of that node. If its certificate is from another root CA, "
+        "reissue it with the CA in ca_file of the other nodes",
+    ),
+    "rsa": HandshakeCause(
+        "a certificate has an insecure signature",
+        "Reissue the certificate of that node with a SHA-256 signature",
+    ),
+    "key": HandshakeCause(
+        "a certificate is not in pinned_certs",
+        "Add the hash of that certificate's public key to cluster.tls.pinned_certs on the other nodes",
+    ),
+}
+"""By the second word, the most specific one first."""
+
+
+def handshake_cause(complaints: Iterable[Complaint]) -> tuple[HandshakeCause, list[Complaint]] | None:
+    """Return the first cause that some complaints state, with those complaints."""
+    every = list(complaints)
+    for word, cause in _CAUSES.items():
+        if stating := [each for each in every if each.event.about == f"{TLS} {word}"]:
+            return cause, stating
+    return None
