@@ -30,6 +30,7 @@ from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.listeners import Listeners
 from symphony_doctor.model.load_balancer import LoadBalancer
 from symphony_doctor.model.log import Log
+from symphony_doctor.model.probe import ProbeResults
 from symphony_doctor.model.server import (
     CpuThrottling,
     DiskWaits,
@@ -94,9 +95,12 @@ class Kind(StrEnum):
     CREDENTIALS = "credentials"
     EARLIER = "earlier"
     EXTENSIONS = "extensions"
+    PROBE = "probe"
 
 
-CLUSTER_KINDS = frozenset({Kind.LOAD_BALANCERS, Kind.CLUSTER_INFO, Kind.CREDENTIALS, Kind.EXTENSIONS, Kind.EARLIER})
+CLUSTER_KINDS = frozenset(
+    {Kind.LOAD_BALANCERS, Kind.CLUSTER_INFO, Kind.CREDENTIALS, Kind.EXTENSIONS, Kind.PROBE, Kind.EARLIER}
+)
 """The kinds of evidence that belong to no single node."""
 
 ONE_SAMPLE = Missing.of(Reason.ONE_SAMPLE)
@@ -313,6 +317,9 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
 
     extensions: Evidence[tuple[Extension, ...]] = NOT_ASKED
     """the services that the inventory expects, with their responses"""
+
+    probe: Evidence[ProbeResults] = NOT_ASKED
+    """what `probe` has tried; only that command runs the checks that need it"""
 
     def node(self, name: str) -> Node | None:
         """Return the node of that name."""
