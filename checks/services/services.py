@@ -164,7 +164,7 @@ def _actual(answer: UiAnswer) -> str:
     severity=Severity.WARNING,
     needs=(Kind.LOG,),
     # websocket.same_origin behind a load balancer
-    explained_by=(Because("LB003", Same.NODES, kind="setting"),),
+    explained_by=(Because("UI003", Same.NODES), Because("LB003", Same.NODES, kind="setting")),
 )
 def ui_origin_refused(
     cluster: Cluster, *, least_lines: float = 3, recent_seconds: float = 3600

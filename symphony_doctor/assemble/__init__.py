@@ -9,6 +9,7 @@
 - ``merge``: which source is believed where several speak of one thing;
 - ``server_state``: whether a node's server is up;
 - ``listeners``, ``load_balancers``: where each node can be reached, and which servers of load balancers they are;
+- ``client_paths``: how far clients get at each address;
 - ``logs``: which node a log that was given is of;
 - ``cluster``: what follows from all nodes together.
 """
@@ -23,6 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from symphony_doctor.assemble.addresses import RouteMap, map_routes
+from symphony_doctor.assemble.client_paths import client_paths
 from symphony_doctor.assemble.cluster import build_cluster
 from symphony_doctor.assemble.foreign import (
     foreign_answers,
@@ -64,6 +66,7 @@ from symphony_doctor.sources.observation import (
     ServerAnswers,
     ServiceAnswer,
     UiAnswers,
+    WalkedPaths,
 )
 
 T = TypeVar("T")
@@ -119,6 +122,7 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         build_cluster(nodes, observed_at),
         load_balancers=_load_balancers(balancers, nodes),
         cluster_info=info,
+        client_paths=client_paths((each for each in every if isinstance(each, WalkedPaths)), scope),
         extensions=_best([each.extensions for each in every if isinstance(each, ExtensionAnswers)])
         or scope.no_extensions,
         credentials=_credentials(claims),

@@ -93,7 +93,7 @@ def request_of(
         directories = discover(wanted, offline=offline, seconds=timeout)
     login = log_in(wanted, {} if offline else os.environ, named=bool(directories or bundles or taken.servers))
     reached = () if offline else (*taken.servers, *login.servers)
-    if not (directories or reached or bundles):
+    if not (directories or reached or bundles or public or taken.urls):
         raise UsageError(no_cluster_error(loaded_inventory))
     if ssh is not None:
         directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=timeout)

@@ -128,6 +128,8 @@ class ClientPath(Struct, frozen=True):
     """the certificate that the address presented"""
     distrust: Missing | None = None
     """the reason why the doctor's machine does not accept that certificate"""
+    has_given_ca: bool = False
+    """``--tlsca`` was among the CAs that did not accept it"""
 
     @property
     def is_public(self) -> bool:

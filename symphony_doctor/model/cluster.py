@@ -11,6 +11,7 @@ from msgspec import Struct
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.certificate import Certificate, PortCertificate
+from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
 from symphony_doctor.model.earlier_arguments import Version1Arguments
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
@@ -96,10 +97,19 @@ class Kind(StrEnum):
     EARLIER = "earlier"
     EXTENSIONS = "extensions"
     PROBE = "probe"
+    CLIENT_PATHS = "client_paths"
 
 
 CLUSTER_KINDS = frozenset(
-    {Kind.LOAD_BALANCERS, Kind.CLUSTER_INFO, Kind.CREDENTIALS, Kind.EXTENSIONS, Kind.PROBE, Kind.EARLIER}
+    {
+        Kind.LOAD_BALANCERS,
+        Kind.CLUSTER_INFO,
+        Kind.CREDENTIALS,
+        Kind.EXTENSIONS,
+        Kind.PROBE,
+        Kind.CLIENT_PATHS,
+        Kind.EARLIER,
+    }
 )
 """The kinds of evidence that belong to no single node."""
 
@@ -320,6 +330,9 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
 
     probe: Evidence[ProbeResults] = NOT_ASKED
     """what `probe` has tried; only that command runs the checks that need it"""
+
+    client_paths: Evidence[tuple[ClientPath, ...]] = NOT_ASKED
+    """connections as clients make them: to public addresses, WebSocket ports and advertised addresses"""
 
     def node(self, name: str) -> Node | None:
         """Return the node of that name."""

@@ -32,6 +32,7 @@ _ROWS: Final[tuple[tuple[str, tuple[Kind, ...], str], ...]] = (
 
 _OF_THE_CLUSTER: Final = {
     Kind.LOAD_BALANCERS: "--load-balancer FILE",
+    Kind.CLIENT_PATHS: "--url URL, without --offline",
     Kind.CLUSTER_INFO: "a second --creds FILE for an account with access to cirata.services.cluster.info",
     Kind.CREDENTIALS: "--creds FILE",
     Kind.EARLIER: "--samples 2",

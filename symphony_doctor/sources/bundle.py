@@ -57,6 +57,7 @@ _MOST: Final[Mapping[str, tuple[int, int]]] = {
     "UiAnswers": (60, 1_000_000),
     "RouteProbe": (1_000, 10_000),
     "PortProbe": (500, 10_000),
+    "ClientPath": (500, 10_000),
     "LoadBalancerFile": (30, 1_000_000),
     "GivenLog": (60, 1_000_000),
     "Route": (1_000, 2_000),

@@ -18,9 +18,11 @@ from msgspec import Struct
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.client_path import Endpoint, Protocol, Stage
 from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.names import is_address
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.info import MOST, PATIENCE, Info
+from symphony_doctor.sources.nats.tls import presented_chain
 
 _ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _SWITCHING: Final = 101
@@ -28,6 +30,7 @@ _GATEWAY_ERRORS: Final = frozenset({502, 503, 504})
 _CLOSE, _PING, _PONG, _BINARY, _FINAL = 0x8, 0x9, 0xA, 0x2, 0x80
 _TWO_BYTES, _EIGHT_BYTES = 126, 127
 _MOST_WORDS: Final = 200
+_MOST_FRAME: Final = 1024 * 1024
 
 
 class ClientInfo(Info, frozen=True):
@@ -52,7 +55,7 @@ class PathError(Exception):
         self.stage, self.missing = stage, missing
 
 
-class _UnexpectedError(Exception):
+class _UnexpectedError(OSError):
     """The other side returned something else than the protocol demands. The argument describes it."""
 
 
@@ -60,31 +63,38 @@ class Channel:
     """A connection to one endpoint. ``open`` and ``log_in`` raise ``PathError``; reads and writes ``OSError``.
 
     ``context`` is used wherever TLS is needed. ``address`` is the host to connect to in place of the endpoint's,
-    which remains the name in TLS and HTTP. What was seen before a failure stays in ``response``, ``info`` and
-    ``tls``.
+    which remains the name in TLS and HTTP. A WebSocket sends ``origin``: by default its own, and none for ``None``.
+    What was seen before a failure stays in ``response``, ``info`` and ``chain``.
     """
 
     _reader: asyncio.StreamReader
 
-    def __init__(self, endpoint: Endpoint, context: ssl.SSLContext, origin: str = "", address: str = "") -> None:
+    def __init__(self, endpoint: Endpoint, context: ssl.SSLContext, origin: str | None = "", address: str = "") -> None:
         self.endpoint = endpoint
         self.stage = Stage.NAME
         self.response: Response | None = None
         self.info: ClientInfo | None = None
         self.tls: ssl.SSLObject | None = None
+        self.chain: tuple[bytes, ...] = ()
         self.is_tls_first = False
+        self.expects_tls_first = False
+        self.authority = endpoint.authority
         self._context = context
-        self._origin = origin or endpoint.origin
+        self._origin = endpoint.origin if origin == "" else origin
         self._address = address or endpoint.host
         self._writer: asyncio.StreamWriter | None = None
         self._is_framed = False
         self._buffer = bytearray()
         self._frames = bytearray()
 
-    async def open(self, deadline: Deadline) -> None:
-        """Go as far as a client without credentials: to the HTTP response, or to the NATS greeting."""
+    async def open(self, deadline: Deadline, connect_within: float | None = None) -> None:
+        """Go as far as a client without credentials: to the HTTP response, or to the NATS greeting.
+
+        ``connect_within`` limits the seconds for the name and for TCP.
+        """
         async with self._staged(deadline):
-            await self._connect()
+            async with asyncio.timeout(connect_within):
+                await self._connect()
             if self.endpoint.protocol is Protocol.NATS:
                 await self._greet_native(deadline)
                 return
@@ -120,7 +130,7 @@ class Channel:
         """Return the next line with its end."""
         while (end := self._buffer.find(b"\n")) < 0:
             if len(self._buffer) > MOST:
-                raise OSError("a line is too long")
+                raise _UnexpectedError("a line that is too long")
             if not (data := await self._receive()):
                 raise _ClosedError
             self._buffer += data
@@ -145,7 +155,7 @@ class Channel:
         try:
             async with asyncio.timeout(deadline.remaining):
                 yield
-        except (OSError, ValueError, OverflowError, _UnexpectedError) as error:
+        except (OSError, ValueError, OverflowError) as error:
             self.close()
             raise PathError(self.stage, self._explain(error)) from error
         except asyncio.CancelledError:
@@ -172,9 +182,11 @@ class Channel:
 
     async def _connect(self) -> None:
         self.stage = Stage.NAME
-        found = await asyncio.get_running_loop().getaddrinfo(self._address, self.endpoint.port, type=socket.SOCK_STREAM)
+        hosts = [self._address]
+        if not is_address(self._address):
+            found = await asyncio.get_running_loop().getaddrinfo(self._address, None, type=socket.SOCK_STREAM)
+            hosts = list(dict.fromkeys(str(each[4][0]) for each in found))
         self.stage = Stage.TCP
-        hosts = list(dict.fromkeys(str(each[4][0]) for each in found))
         # a browser does not wait for an IPv6 address that drops packets
         self._reader, self._writer = await asyncio.open_connection(
             hosts[0] if len(hosts) == 1 else self._address,
@@ -189,12 +201,14 @@ class Channel:
             raise _ClosedError
         await self._writer.start_tls(self._context, server_hostname=self.endpoint.host)
         self.tls = self._writer.get_extra_info("ssl_object")
+        self.chain = presented_chain(self.tls) if self.tls is not None else ()
 
     async def _greet_native(self, deadline: Deadline) -> None:
         """Read the greeting and start TLS. A port with ``handshake_first`` sends nothing before the handshake."""
         greeting = asyncio.create_task(self._greet())
         try:
-            done, _ = await asyncio.wait({greeting}, timeout=min(PATIENCE, deadline.remaining / 2))
+            patience = 0 if self.expects_tls_first else min(PATIENCE, deadline.remaining / 2)
+            done, _ = await asyncio.wait({greeting}, timeout=patience)
             if not done and await self._tls_first(greeting, deadline):
                 return
             info = await greeting
@@ -223,6 +237,7 @@ class Channel:
         await asyncio.gather(greeting, return_exceptions=True)
         self.close()
         self._reader, self._writer, self.tls, self.is_tls_first = other._reader, other._writer, other.tls, True
+        self.chain = other.chain
         await self._greet()
         return True
 
@@ -233,7 +248,7 @@ class Channel:
 
     async def _request(self, headers: dict[str, str]) -> Response:
         self.stage = Stage.PROXY
-        sent = {"Host": self.endpoint.authority, "User-Agent": "symphony-doctor", **headers}
+        sent = {"Host": self.authority, "User-Agent": "symphony-doctor", **headers}
         lines = (f"GET {self.endpoint.path or '/'} HTTP/1.1", *(f"{name}: {value}" for name, value in sent.items()))
         await self._send("\r\n".join((*lines, "", "")).encode())
         words = (await self.readline()).split()
@@ -252,7 +267,7 @@ class Channel:
         key = base64.b64encode(os.urandom(16))
         response = await self._request(
             {
-                "Origin": self._origin,
+                **({"Origin": self._origin} if self._origin else {}),
                 "Upgrade": "websocket",
                 "Connection": "Upgrade",
                 "Sec-WebSocket-Version": "13",
@@ -285,7 +300,7 @@ class Channel:
                 if size in {_TWO_BYTES, _EIGHT_BYTES}:
                     size = int.from_bytes(await self._take(2 if size == _TWO_BYTES else 8))
                 if size > _MOST_FRAME:
-                    raise OSError("a WebSocket frame is too large")
+                    raise _UnexpectedError("a WebSocket frame that is too large")
                 data, kind = await self._take(size), first & 0xF
                 if kind == _CLOSE:
                     break
@@ -313,9 +328,6 @@ class Channel:
 
 class _ClosedError(ConnectionError):
     """The other side closed the connection."""
-
-
-_MOST_FRAME: Final = 1024 * 1024
 
 
 def _frame(kind: int, data: bytes) -> bytes:

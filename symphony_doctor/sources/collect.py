@@ -17,6 +17,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources import load_balancer
+from symphony_doctor.sources.authorities import with_trust
 from symphony_doctor.sources.content.verification import with_stored_copies
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
 from symphony_doctor.sources.discovery.container import address_map_of
@@ -152,12 +153,14 @@ async def collect(
     rest: list[Observation] = [*given, *balancers, *_claims(request)]
     if not request.network:
         files = await _with_states(files, systems, request, None)
-        return [*await with_stored_copies(request, files, (), hosts, mask), *rest]
+        return with_trust([*await with_stored_copies(request, files, (), hosts, mask), *rest], request.tls.authority)
     signers = await find_signers(files, systems, Deadline.after(seconds)) if request.uses_seeds else Signers()
     pacer = Pacer(is_gentle=request.is_gentle)
     reading = Reading(
         read_token, read_config, fingerprint, request.record, request.control, pacer, request.session, request.earlier
     )
+    if (outline := request.outline) is not None:
+        request = replace(request, outline=lambda seen: outline([*balancers, *seen]))
     if any(map(_is_pod, nodes)):
         from symphony_doctor.sources.kubernetes.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
 
@@ -168,7 +171,8 @@ async def collect(
     is_unlisted = store_state.is_unlisted(seen)
     if is_unlisted or store_state.is_needed(files, seen):
         files = await _with_states(files, systems, request, read_config if is_unlisted else None, seen)
-    return [*await with_stored_copies(request, files, seen, hosts, mask), *rest, *seen]
+    every = [*await with_stored_copies(request, files, seen, hosts, mask), *rest, *seen]
+    return with_trust(every, request.tls.authority)
 
 
 async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str, Evidence[Pod]]:

@@ -13,13 +13,17 @@ from functools import partial
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import route_address
+from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.certificate import Port
-from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.client_path import ClientPath
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources import http, ports
+from symphony_doctor.sources.client_paths import Walker
 from symphony_doctor.sources.deadline import Deadline, format_address
 from symphony_doctor.sources.discovery.container import AddressMap
+from symphony_doctor.sources.host.proxy_processes import served_here
 from symphony_doctor.sources.nats import info
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.finder import ServerFinder, brief
@@ -41,7 +45,9 @@ from symphony_doctor.sources.observation import (
     RouteProbe,
     ServerAnswers,
     UiAnswers,
+    WalkedPaths,
 )
+from symphony_doctor.sources.path_targets import find_targets
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.task_group import TaskGroup
@@ -58,6 +64,7 @@ async def query_network(
         network = _Network(together, greetings, request, files, outside, reading)
         network.begin(signers)
         await together.done()
+        await network.walk_paths()
         return network.found
 
 
@@ -86,6 +93,7 @@ class _Network:
         self._routes = route_addresses(files, outside)
         most = max((len(each.cluster.routes) for each in self._configs if each.cluster is not None), default=0)
         self._lacks_nodes = len(self._configs) <= most or not self._configs
+        self._users: list[tuple[Credentials, Means]] = []
         self.found: list[Observation] = []
 
     def begin(self, signers: Signers) -> None:
@@ -112,6 +120,27 @@ class _Network:
             *ports.interfaces(files, hosts, self._outside),
         ):
             self._port(port)
+
+    async def walk_paths(self) -> None:
+        """Connect as clients do. This comes last: it needs the nodes, their ports, and a user that they accept."""
+        request = self._request
+        if request.outline is None or not request.walks_paths:
+            return
+        cluster = request.outline([*self._files, *self.found])
+        balancers = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
+        targets = find_targets(cluster, request.urls, self._outside, served_here(balancers))
+        accepted = {
+            (each.source, each.means) for each in self.found if isinstance(each, UsedAccess) and not each.failure
+        }
+        user = next((each for each, means in self._users if (each.label, means) in accepted), None)
+        walk = partial(Walker(cluster, self._tls, user, request.seconds).walk_all, targets)
+        servers = {each.server_id for each in self.found if isinstance(each, ServerAnswers)}
+
+        async def paths() -> Evidence[tuple[ClientPath, ...]]:
+            found = await (request.session.paths(servers, walk) if request.session else walk())
+            return Seen(found, "connections")
+
+        self.found.append(WalkedPaths(await self._do("clients", "connecting", request.seconds, paths, _itself)))
 
     def _deadline(self) -> Deadline:
         return Deadline.after(self._request.seconds)
@@ -217,6 +246,8 @@ class _Network:
         system, symphony = (
             each and verified(each) for each in signers.users(LIFETIME * (8 if request.is_gentle else 1))
         )
+        made = ((system, Means.SYSTEM_SEED), (symphony, Means.SYMPHONY_SEED))
+        self._users = [(each, Means.SYSTEM_CREDENTIALS) for each in given] + [(each, by) for each, by in made if each]
         query = ServerQuery(
             self._finder,
             self._files,

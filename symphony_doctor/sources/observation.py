@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.certificate import Certificate, PortCertificate
+from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
@@ -228,6 +229,12 @@ class ExtensionAnswers(Struct, frozen=True):
     extensions: Evidence[tuple[Extension, ...]]
 
 
+class WalkedPaths(Struct, frozen=True):
+    """The results of connecting as clients do."""
+
+    paths: Evidence[tuple[ClientPath, ...]]
+
+
 class GivenCredentials(Struct, frozen=True):
     """The public claims of a credentials file that was given."""
 
@@ -248,6 +255,7 @@ Observation: TypeAlias = (
     | GivenCredentials
     | UsedAccess
     | StreamListing
+    | WalkedPaths
 )
 
 

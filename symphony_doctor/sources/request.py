@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from msgspec import Struct, field
 
 from symphony_doctor.model.client_path import Endpoint
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.files.file_system import LogFiles
@@ -15,7 +16,7 @@ from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.observation import Address, Sample
+from symphony_doctor.sources.observation import Address, Observation, Sample
 from symphony_doctor.sources.progress import ProgressControl
 
 
@@ -83,8 +84,12 @@ class Request(Struct, frozen=True):
     """``None`` for Symphony's own buckets, while they are small"""
     urls: tuple[Endpoint, ...] = ()
     """the public addresses of the cluster"""
+    walks_paths: bool = True
+    """connect as clients do; only a diagnosis needs that"""
+    outline: Callable[[Sequence[Observation]], Cluster] | None = None
+    """joins observations to nodes, whose addresses are then tried"""
 
     @property
     def is_live(self) -> bool:
         """Tell whether it looks at anything besides bundles."""
-        return bool(self.directories or self.servers or self.load_balancers or self.logs or self.credentials)
+        return any((self.directories, self.servers, self.urls, self.load_balancers, self.logs, self.credentials))

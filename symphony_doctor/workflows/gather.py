@@ -24,6 +24,7 @@ from symphony_doctor.sources.contradictions import PAUSE, contradictions, drop_c
 from symphony_doctor.sources.name_redaction import names_in, places_in, without_secrets
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import (
+    LoadBalancerFile,
     NodeFiles,
     Observation,
     ResolverPack,
@@ -51,7 +52,7 @@ async def gather(
         async with node_hosts(request.directories, request.environment) as own:
             return await gather(request, known, own, before_retry=before_retry)
     async with with_progress_display(request, known.redact) as attended:
-        return await _gather(attended, known, hosts, before_retry)
+        return await _gather(replace(attended, outline=_outline), known, hosts, before_retry)
 
 
 async def _gather(
@@ -90,6 +91,18 @@ async def _gather(
         files=now.files or before.files,
         observations=(*before.observations, *now.observations),
     )
+
+
+def _outline(observations: Iterable[Observation]) -> Cluster:
+    """Join observations to nodes with their addresses. Streams and accounts are left out: they may take seconds."""
+
+    def light(each: Observation) -> Observation:
+        if isinstance(each, NodeFiles):
+            return replace(each, account_files=NOT_ASKED, stream_directories=NOT_ASKED, store=NOT_ASKED)
+        return replace(each, jetstream=NOT_ASKED) if isinstance(each, ServerAnswers) else each
+
+    kinds = NodeFiles | ServerAnswers | RouteProbe | LoadBalancerFile
+    return assemble((light(each) for each in observations if isinstance(each, kinds)), time.time(), Scope())
 
 
 def _has_system_user(request: Request, observations: Iterable[Observation]) -> bool:
@@ -133,7 +146,7 @@ async def _earlier(
     """
     first = None
     # logs and load balancers say the same some seconds later
-    again = replace(request, logs=(), load_balancers=(), record=None, keep_log=None)
+    again = replace(request, logs=(), load_balancers=(), record=None, keep_log=None, walks_paths=False)
     for _ in range(request.samples - 1 if request.network else 0):
         at = time.time()
         seen = await collect(
@@ -150,8 +163,8 @@ async def _earlier(
 
 
 async def observe(request: Request, known: Secrets, hosts: NodeHosts | None = None) -> Cluster:
-    """Gather everything once."""
-    return cluster_of(await gather(request, known, hosts))
+    """Gather the state of the cluster once, without connecting as its clients do."""
+    return cluster_of(await gather(replace(request, walks_paths=False), known, hosts))
 
 
 async def until_stopped(

@@ -13,7 +13,15 @@ from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node_hosts import NodeHosts
-from symphony_doctor.sources.observation import GivenLog, LoadBalancerFile, NodeFiles, Sample, ServerAnswers, Snapshot
+from symphony_doctor.sources.observation import (
+    GivenLog,
+    LoadBalancerFile,
+    NodeFiles,
+    Sample,
+    ServerAnswers,
+    Snapshot,
+    WalkedPaths,
+)
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import gather, with_earlier
 
@@ -23,7 +31,7 @@ _KEEPS_UP: Final = 2.0
 _CHANGING_FILES: Final = frozenset({Kind.ACCOUNT_FILES, Kind.STREAM_DIRECTORIES, Kind.STORE, Kind.LOG})
 """The files that a running server writes."""
 
-_FILES: Final = (NodeFiles, GivenLog, LoadBalancerFile)
+_FILES: Final = (NodeFiles, GivenLog, LoadBalancerFile, WalkedPaths)
 
 
 async def second_sample(
@@ -49,7 +57,7 @@ async def second_sample(
     request = replace(request, earlier=Sample(first.observed_at, answers))
     if not request.network or not _CHANGING_FILES.isdisjoint(needs):
         return await gather(request, known, hosts)
-    servers = replace(request, read_data=False, read_logs=False, logs=(), load_balancers=())
+    servers = replace(request, read_data=False, read_logs=False, logs=(), load_balancers=(), walks_paths=False)
     second = await gather(servers, known, hosts)
     kept = (each for each in first.observations if isinstance(each, _FILES))
     fresh = (each for each in second.observations if not isinstance(each, _FILES))

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 
 from msgspec import Struct
 
+from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import StreamConfig
 from symphony_doctor.model.server import Greeting
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
 
 LIFETIME: Final = 600.0
 """Seconds after which everything is dropped: only a new login shows that a server still accepts one."""
+
+PATHS_LIFETIME: Final = 60.0
+"""Seconds after which the paths of clients are walked again."""
 
 StreamConfigs: TypeAlias = Mapping[tuple[str, str], tuple[StreamConfig, int]]
 """By account and name of a stream: its configuration, and the API level that it needs."""
@@ -47,6 +51,7 @@ class Session:
     def __init__(self) -> None:
         self.tokens: KnownTokens | None = None
         self.configs: dict[str, KnownConfigs] = {}
+        self._paths: tuple[float, object, tuple[ClientPath, ...]] | None = None
         self._connections: dict[tuple[str, str], Connection] = {}
         self._open: dict[tuple[str, str], AsyncExitStack] = {}
         self._used: set[tuple[str, str]] = set()
@@ -81,6 +86,18 @@ class Session:
 
         self._connections[key] = await (first_of(log_in, deadline.seconds) if is_given else log_in())
         return self._connections[key]
+
+    async def paths(
+        self, state: object, walk: Callable[[], Awaitable[tuple[ClientPath, ...]]]
+    ) -> tuple[ClientPath, ...]:
+        """Return the paths of clients. Walk them again if one was broken, they are old, or ``state`` has changed."""
+        if self._paths is not None:
+            at, before, paths = self._paths
+            is_broken = any(each.failure is not None and each.is_public and not each.is_unreachable for each in paths)
+            if before == state and time.monotonic() - at < PATHS_LIFETIME and not is_broken:
+                return paths
+        self._paths = time.monotonic(), state, await walk()
+        return self._paths[2]
 
     async def tidy(self) -> None:
         """Close the connections that were not used since the last call; after ``LIFETIME``, drop everything."""

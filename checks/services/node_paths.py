@@ -1,0 +1,160 @@
+"""The ways of clients to single nodes: their WebSocket ports, and the addresses that they advertise."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    LOOPBACK_HOSTS,
+    Because,
+    ClientPath,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    PathSource,
+    Reason,
+    Same,
+    Seen,
+    SettingChange,
+    Severity,
+    Stage,
+    State,
+    Subject,
+    check,
+    is_address,
+)
+
+from ..common.wording import listing, verb
+from ..remedies.commands import edit
+
+_FORBIDDEN = 403
+
+
+@check("UI003", name="websocket-origin", severity=Severity.ERROR, needs=(Kind.CLIENT_PATHS,))
+def websocket_origin(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The WebSocket port of a node refuses the pages of the public address.
+
+    What it means: the user interface loads but does not connect, for all users that are sent to this node.
+
+    How it is seen: a WebSocket handshake with each node, up to the NATS greeting. It has the Origin and the Host of the
+    public address, from --url or from a listener with TLS in the file of --load-balancer. The server returns 403.
+    Without a public address the handshake has no Origin. A port that is unreachable from here is not a finding.
+
+    What else it could be: users open another address than the one that the doctor knows.
+
+    By hand: add the address to allowed_origins in the websocket block of nats.config, and remove same_origin. Then
+    restart the nodes, one at a time.
+
+    Verify: reload the user interface; the network tab of the browser shows status 101 for the WebSocket.
+    """
+    paths = {each.node: each for each in cluster.client_paths.get() if each.source is PathSource.NODE}
+    refused = {name: each for name, each in paths.items() if each.status == _FORBIDDEN and each.is_from_server}
+    for node in cluster.nodes:
+        path = paths.get(node.name)
+        if path is None and not (isinstance(node.listeners, Seen) and _is_absent(node.listeners.value.websocket)):
+            yield _unknown(f"the WebSocket port of {node.name} has no address that the doctor can try")
+        elif path is not None and node.name not in refused and (path.failure is not None or path.is_foreign):
+            yield _unknown(path.failure.why if path.failure else f"{path.url} is a server of another cluster")
+    if refused:
+        origin = next(iter(refused.values())).origin
+        change = f"add {origin} to allowed_origins of websocket, and remove same_origin if it is set"
+        yield Finding(
+            title=f"{listing(refused)} {verb(len(refused), 'refuses', 'refuse')} WebSockets from pages of {origin}",
+            detail="The user interface loads but does not connect.",
+            subject=Subject("setting", "nats.config/websocket.allowed_origins"),
+            nodes=tuple(refused),
+            evidence=tuple(
+                EvidenceEntry(name, f"{each.url}, stage {each.stage}", "HTTP 101", "HTTP 403")
+                for name, each in refused.items()
+            ),
+            remedies=(edit("nats.config", refused, change, setting=SettingChange("websocket.allowed_origins")),),
+        )
+
+
+def _is_absent(evidence: object) -> bool:
+    return isinstance(evidence, Missing) and evidence.is_absence
+
+
+def _unknown(why: str) -> Gap:
+    """Return the gap for a port that nobody asked for: a firewall may hide it from the doctor."""
+    return Gap(None, Missing(State.NOT_ASKED, why))
+
+
+@check(
+    "UI004",
+    name="advertised-address-fails",
+    severity=Severity.WARNING,
+    needs=(Kind.CLIENT_PATHS,),
+    explained_by=(Because("CF012", Same.NODES), *(Because(code, Same.CLUSTER) for code in ("LB007", "LB004"))),
+)
+def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A server hands its clients an address at which they cannot connect.
+
+    What it means: clients learn the addresses of all servers from the greeting. If their server fails, they lose time
+    at the wrong address, or do not reconnect.
+
+    How it is seen: a connection to each address in connect_urls, up to the greeting and the TLS handshake. Reported is
+    an address in client_advertise that refuses connections, is not a NATS port of this cluster, is not in the
+    certificate, or is loopback in a cluster of several hosts. An address that times out or does not resolve is not a
+    finding. Neither is an interface of a server that listens on all addresses.
+
+    What else it could be: the address works only from the network of the clients.
+
+    By hand: set client_advertise to an address at which clients reach the node, and restart it. Behind a load balancer,
+    set cluster.no_advertise: true instead.
+
+    Verify: `nats --server ADDRESS server check connection` returns OK for each address in connect_urls.
+    """
+    paths = [each for each in cluster.client_paths.get() if each.source is PathSource.ADVERTISED]
+    greeting = {each.greeting.server_name for each in paths if each.greeting is not None and each.failure is None}
+    for node in cluster.nodes:
+        path = next((each for each in paths if each.node == node.name), None)
+        symptom = _symptom(cluster, node, path) if path is not None else ""
+        if path is not None and symptom:
+            address = path.url.partition("://")[2]
+            change = "set client_advertise to an address at which clients reach this node, or remove it"
+            yield Finding(
+                title=f"{node.name} advertises {address} to clients, which {symptom}",
+                detail=f"Clients that lose their server cannot reconnect to {node.name} at this address.",
+                subject=Subject("node", node.name),
+                nodes=(node.name,),
+                evidence=(EvidenceEntry(node.name, f"connect_urls, stage {path.stage}", "a greeting", symptom),),
+                remedies=(edit("nats.config", (node.name,), change, setting=SettingChange("client_advertise")),),
+            )
+        elif path is not None and path.failure is not None:
+            yield _unknown(path.failure.why)
+        elif path is None and node.peer_name not in greeting and _is_advertised(cluster):
+            yield _unknown(f"no advertised address leads to {node.name} from this machine")
+
+
+def _is_advertised(cluster: Cluster) -> bool:
+    return any(isinstance(node.greeting, Seen) and node.greeting.value.connect_urls for node in cluster.nodes)
+
+
+def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
+    """Return what is wrong with the only address of a node; empty if nothing is, or if it may work elsewhere."""
+    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    is_chosen = any(each.path == ("client_advertise",) for each in settings)
+    if isinstance(node.nats_config, Seen) and not is_chosen:
+        return ""  # the server listens there, so only the network of the doctor can be in the way
+    if path.host in LOOPBACK_HOSTS and is_chosen and isinstance(node.pod, Missing) and _has_remote_routes(cluster):
+        return "is the client's own machine"
+    if path.is_foreign:
+        return "is a server of another cluster"
+    # with an IP address, clients check the name that they were given
+    if isinstance(path.certificate, Seen) and not is_address(path.host):
+        return "" if path.certificate.value.is_valid_for(path.host) else "is not in its certificate"
+    reason = path.failure.reason if path.failure is not None else None
+    if reason is Reason.REFUSED and is_chosen:
+        return "refuses connections"
+    is_other_program = reason is Reason.UNEXPECTED_RESPONSE and path.stage is Stage.GREETING
+    return "is not a NATS port" if is_other_program else ""
+
+
+def _has_remote_routes(cluster: Cluster) -> bool:
+    """Tell whether the routes lead to several hosts."""
+    routes = (each.configured_routes.value for each in cluster.nodes if isinstance(each.configured_routes, Seen))
+    return len({route.address.rpartition(":")[0] for every in routes for route in every} - LOOPBACK_HOSTS) > 1

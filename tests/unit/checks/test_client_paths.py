@@ -1,0 +1,90 @@
+"""Verdicts on the paths of clients, for states that a lab cannot make."""
+
+from __future__ import annotations
+
+import pytest
+
+from symphony_doctor.api import ClientPath, Cluster, Missing, PathSource, Protocol, Reason, Seen, Stage
+from symphony_doctor.testing import healthy, judge, replace
+
+OF_PROTOCOL = {"LB005": Protocol.HTTP, "LB006": Protocol.WEBSOCKET, "LB007": Protocol.NATS}
+UNREACHABLE = [(Stage.NAME, Reason.UNRESOLVED), (Stage.TCP, Reason.CONNECT_TIMED_OUT), (Stage.TCP, Reason.NO_ROUTE)]
+
+
+def with_path(of: PathSource, protocol: Protocol, /, **changes: object) -> Cluster:
+    """Return the healthy cluster with the paths of one source and protocol changed."""
+
+    def changed(path: ClientPath) -> ClientPath:
+        return replace(path, **changes) if (path.source, path.protocol) == (of, protocol) else path
+
+    return replace(healthy(), client_paths=Seen(tuple(map(changed, healthy().client_paths.get())), "connections"))
+
+
+def broken(of: PathSource, protocol: Protocol, stage: Stage, reason: Reason, /, **more: object) -> Cluster:
+    return with_path(of, protocol, stage=stage, failure=Missing.of(reason, "here"), greeting=None, status=None, **more)
+
+
+def status(code: str, cluster: Cluster) -> str:
+    return judge(code, cluster).result.status
+
+
+def test_lb005_absent() -> None:
+    """All paths work."""
+    assert status("LB005", healthy()) == "passed"
+
+
+def test_lb006_absent() -> None:
+    """All paths work."""
+    assert status("LB006", healthy()) == "passed"
+
+
+def test_lb007_absent() -> None:
+    """All paths work."""
+    assert status("LB007", healthy()) == "passed"
+
+
+def test_ui003_absent() -> None:
+    """All paths work."""
+    assert status("UI003", healthy()) == "passed"
+
+
+def test_ui004_absent() -> None:
+    """All paths work."""
+    assert status("UI004", healthy()) == "passed"
+
+
+@pytest.mark.parametrize("code", OF_PROTOCOL)
+@pytest.mark.parametrize(("stage", "reason"), UNREACHABLE)
+def test_an_unreachable_address_is_unknown(code: str, stage: Stage, reason: Reason) -> None:
+    """Only one that was given makes the run incomplete."""
+    for source, is_unproven in ((PathSource.GIVEN, True), (PathSource.PROXY_FILE, False)):
+        result = judge(code, broken(PathSource.GIVEN, OF_PROTOCOL[code], stage, reason, source=source)).result
+        assert (result.status, result.unproven) == ("skipped", is_unproven)
+
+
+def test_lb007_near_miss_a_listener_of_the_file_refuses() -> None:
+    """A container may publish the port under another number. A given address must accept connections."""
+    refused = (PathSource.GIVEN, Protocol.NATS, Stage.TCP, Reason.REFUSED)
+    assert status("LB007", broken(*refused, source=PathSource.PROXY_FILE)) == "skipped"
+    assert status("LB007", broken(*refused)) == "failed"
+
+
+@pytest.mark.parametrize("reason", [Reason.REFUSED, Reason.CONNECT_TIMED_OUT])
+def test_ui003_near_miss_a_firewall_hides_the_port(reason: Reason) -> None:
+    """Only the load balancer may connect to the WebSocket ports."""
+    result = judge("UI003", broken(PathSource.NODE, Protocol.WEBSOCKET, Stage.TCP, reason)).result
+    assert (result.status, result.unproven) == ("skipped", False)
+
+
+@pytest.mark.parametrize(("stage", "reason"), [*UNREACHABLE, (Stage.TCP, Reason.REFUSED)])
+def test_ui004_near_miss_the_address_is_of_another_network(stage: Stage, reason: Reason) -> None:
+    """The servers advertise the addresses that they listen on, which the doctor cannot reach."""
+    result = judge("UI004", broken(PathSource.ADVERTISED, Protocol.NATS, stage, reason)).result
+    assert (result.status, result.unproven) == ("skipped", False)
+
+
+def test_a_redirect_to_itself_is_a_fault() -> None:
+    """A proxy behind another one that ends TLS redirects every request to https."""
+    failure = Missing.of(Reason.UNEXPECTED_RESPONSE, "here", "HTTP 301")
+    cluster = with_path(PathSource.GIVEN, Protocol.HTTP, status=301, failure=failure, is_redirect_loop=True)
+    assert judge("LB005", cluster).findings[0].title.endswith("redirects to itself")
