@@ -17,7 +17,12 @@ from hypothesis import HealthCheck, settings
 
 from symphony_doctor.lab.attempts import ATTEMPTS
 from symphony_doctor.lab.ports import RANGE_VARIABLE
+from tests.guard import network_guard
 from tests.how_to import Documented
+
+network_guard.install()
+_GUARD = str(Path(network_guard.__file__).parent)
+os.environ["PYTHONPATH"] = os.pathsep.join(dict.fromkeys((_GUARD, *filter(None, [os.environ.get("PYTHONPATH")]))))
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # started in the background of a shell: every program of the tests would ignore Ctrl-C, too
@@ -95,6 +100,7 @@ _QUICK = (
     r"test_consumers\.py::test_co004_fault",
     r"test_disk_waits\.py::test_sv007_(absent|fault_and)",
     r"test_load_balancers\.py::test_lb00[1-4]_fault($|\[)",
+    r"test_client_paths\.py::test_(lb005_fault_nothing|lb006_fault_the_path|lb007_fault_another|ui004_fault)",
     r"test_logs\.py::test_lg00[124]_fault",
     r"test_quiet_faults\.py::test_(cf005|js011|ex001|ui002)_fault",
     r"test_refused_clients\.py::test_sv01[01]_fault",
