@@ -20,7 +20,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer, ProxyListener
 
 PROGRAM: Final = "Caddy"
-_PROXY: Final = re.compile(rb"^\s*reverse_proxy\b", re.MULTILINE)
+_PROXY: Final = re.compile(rb"^[ \t]*reverse_proxy\b", re.MULTILINE)
 _SCHEME: Final = re.compile(r"(?:(https?|h2c|tcp)(?:://|/))?(.+)")
 _PORTS: Final = {"https": 443}
 _STEADY: Final = frozenset({"ip_hash", "client_ip_hash", "cookie", "header", "first"})

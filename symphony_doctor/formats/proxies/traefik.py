@@ -57,8 +57,9 @@ def _load(text: str, path: str) -> Mapping[str, Any]:
     import yaml  # noqa: PLC0415 - only where there is such a file: start-up time
 
     try:
-        found = tomllib.loads(text) if re.search(r"^\s*\[", text, re.MULTILINE) else yaml.safe_load(text)
-    except (tomllib.TOMLDecodeError, yaml.YAMLError, ValueError, RecursionError):
+        found = tomllib.loads(text) if re.search(r"^[ \t]*\[", text, re.MULTILINE) else yaml.safe_load(text)
+    # PyYAML raises the last two for a value that does not fit its tag, such as `!!timestamp x`
+    except (tomllib.TOMLDecodeError, yaml.YAMLError, ValueError, RecursionError, AttributeError, LookupError):
         raise FormatError(Position(path, 1, 1), "YAML or TOML", "something else") from None
     return _map(found)
 
