@@ -37,7 +37,14 @@ def allows(directive: PolicyDirective, target: Target) -> bool | None:
     answers = [_matches(source, target) for source in directive.sources]
     if PolicyKeyword.SELF in directive.keywords:
         answers.append(target.is_own)
-    return True if any(answers) else None if directive.is_partial or None in answers else False
+    if directive.is_partial or directive.has_unknown_hosts:
+        answers.append(None)
+    return any_of(answers)
+
+
+def any_of(answers: list[bool | None]) -> bool | None:
+    """Tell whether one answer is true; ``None`` if only an unknown one can be."""
+    return True if any(answers) else None if None in answers else False
 
 
 def _matches(source: str, target: Target) -> bool | None:

@@ -90,7 +90,7 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
     severity = Severity.ERROR
     detail = "It waits for a TLS handshake, but a NATS client waits for the server first. Connections time out."
     if not any(map(_requires_tls, cluster.nodes)):
-        what += ". Before that, require TLS in nats.config of all nodes, or the traffic is not encrypted"
+        what += ". The traffic is then not encrypted, unless you set up TLS in nats.config"
         # the documented way of NATS to run behind a proxy that ends TLS
         is_intended = any(_is_on(node, "allow_non_tls") for node in cluster.nodes) and not encrypts_again
         severity = Severity.INFO if is_intended else Severity.WARNING

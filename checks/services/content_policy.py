@@ -27,7 +27,7 @@ from symphony_doctor.api import (
     check,
 )
 
-from ..common.policy_sources import Target, allows, target_of
+from ..common.policy_sources import Target, allows, any_of, target_of
 from ..common.wording import listing
 from ..load_balancer.common import SOURCE, PoolInFile, change, forwardings, pools_of, unique_gaps
 
@@ -102,7 +102,7 @@ def _needs(cluster: Cluster, policy: ContentPolicy, page: Forwarding, sockets: l
     # a load balancer without TLS usually stands behind one with TLS, so both schemes count
     schemes = ("wss",) if page.listeners and all(each.tls for each in page.listeners) else ("wss", "ws")
     targets = [target for scheme in schemes for target in _socket_targets(scheme, page, sockets)]
-    is_allowed = _any([allows(connect, each) for each in targets])
+    is_allowed = any_of([allows(connect, each) for each in targets])
     yield _Need("the WebSocket", "wss:", PolicyScope.CONNECT, connect, is_allowed)
     configs = [node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)]
     if not configs:
@@ -126,7 +126,7 @@ def _socket_targets(scheme: str, page: Forwarding, sockets: list[Forwarding]) ->
     if not listeners:
         yield Target(scheme)
     for listener, path in listeners:
-        is_own = _any([_is_same_origin(listener, each) for each in page.listeners] or [None])
+        is_own = any_of([_is_same_origin(listener, each) for each in page.listeners] or [None])
         for name in listener.names or (None,):
             yield Target(scheme, None if name and "*" in name else name, listener.port, path, is_own, is_mapped=True)
 
@@ -145,10 +145,6 @@ def _serves(cluster: Cluster, page: Forwarding, provider: Target) -> bool | None
     files = [each.content.value for each in cluster.load_balancers.get() if isinstance(each.content, Seen)]
     has_others = any(each.undecided or any(isinstance(pool.service, Missing) for pool in each.pools) for each in files)
     return None if has_others else False
-
-
-def _any(answers: list[bool | None]) -> bool | None:
-    return True if any(answers) else None if None in answers else False
 
 
 def _undecided(policy: ContentPolicy, need: _Need) -> Gap:

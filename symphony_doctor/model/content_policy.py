@@ -29,13 +29,15 @@ class PolicyDirective(Struct, frozen=True):
     """One directive of a content security policy.
 
     ``sources`` are its schemes and hosts, such as ``wss:`` or ``https://*.example.com``. With ``is_partial``, it has
-    further sources that are unknown, such as a variable. Nonces and hashes are not kept.
+    a variable that may stand for any source. With ``has_unknown_hosts``, it has an address that is masked or contains a
+    variable. Nonces and hashes are not kept.
     """
 
     scope: PolicyScope
     keywords: tuple[PolicyKeyword, ...]
     sources: tuple[str, ...]
     is_partial: bool = False
+    has_unknown_hosts: bool = False
 
 
 class ContentPolicy(Struct, frozen=True):

@@ -54,4 +54,7 @@ def _directive(scope: PolicyScope, words: list[str], show: Callable[[str], str])
     keywords = tuple(_KEYWORDS[word.lower()] for word in words if word.lower() in _KEYWORDS)
     others = [word for word in words if word.lower() not in _KEYWORDS and not word.startswith("'")]
     sources = tuple(word for word in others if _SOURCE.fullmatch(word) and show(word) == word)
-    return PolicyDirective(scope, keywords, sources, is_partial=len(sources) < len(others))
+    # browsers ignore all other words
+    is_partial = any(word.startswith("$") for word in others)
+    has_unknown_hosts = any("$" in word or "." in word for word in {*others} - {*sources})
+    return PolicyDirective(scope, keywords, sources, is_partial, has_unknown_hosts)

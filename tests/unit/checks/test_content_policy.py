@@ -96,6 +96,7 @@ STATUSES = {
     "an unknown variable": (nginx(added("$csp")), Status.SKIPPED),
     "a nonce": (nginx(added(GOOD.replace("blob:", "blob: 'nonce-$request_id'"))), Status.PASSED),
     "a variable among sources": (nginx(added(f"{SCRIPT}; connect-src wss: $provider")), Status.SKIPPED),
+    "a variable host is no keyword": (nginx(added("script-src 'self' https://$cdn")), Status.FAILED),
     "headers-more": (nginx(f'more_set_headers "{HEADER}: {BAD}";', "add_header A b;"), Status.FAILED),
     "set-header": (haproxy(f'http-response set-header {HEADER} "{BAD}"'), Status.FAILED),
     "the frontend is last": (
