@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.check import is_of_family
+from symphony_doctor.model.evidence import Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import CopyState, NodeState, Overview, Placement
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
@@ -30,6 +31,11 @@ AREAS: Final = {
     "Probe": ("PR",),
 }
 """The areas in the order of the report, each with the codes, or beginnings of codes, of its checks."""
+
+_CONNECTIONS: Final = {"LB005": "HTTP", "LB006": "WebSocket", "LB007": "NATS"}
+"""The checks that connect through a load balancer."""
+
+_NOT_TRIED: Final = frozenset({Reason.NOT_GIVEN, Reason.OFFLINE, Reason.NOT_REQUESTED})
 
 OTHER: Final = "Other checks"
 """The area of checks from plugins."""
@@ -65,7 +71,29 @@ def areas_of(report: Report) -> tuple[Area, ...]:
         if found.severity > Severity.INFO:
             findings[area_of(found.code)].append(found)
     down = down_nodes(report)
-    return tuple(_area(name, results[name], findings[name], report, down) for name in results if results[name])
+    areas = (_area(name, results[name], findings[name], report, down) for name in results if results[name])
+    return tuple(_as_tried(each, results[each.name]) if each.name == "Load balancer" else each for each in areas)
+
+
+def _as_tried(area: Area, results: list[CheckResult]) -> Area:
+    """Let a load balancer pass only for the connections that went through it: a correct file may not be loaded."""
+    tried = [result for result in results if result.code in _CONNECTIONS]
+    works = [_CONNECTIONS[result.code] for result in tried if result.status is Status.PASSED]
+    left = [result for result in tried if result.status is Status.SKIPPED]
+    unknown = [result for result in left if any(gap.missing.reason is not Reason.NOT_GIVEN for gap in result.gaps)]
+    is_offline = all(gap.missing.reason in _NOT_TRIED for result in left for gap in result.gaps)
+    if not left or area.state in {State.WARNING, State.FAILED}:
+        return area
+    if area.state is State.SKIPPED and not works and is_offline:
+        return area
+    if not works:
+        done = "file is correct; " if area.state is State.PASSED else ""
+        return Area(area.name, State.SKIPPED, f"{done}not tried: {main_reason(unknown or left[:1])}")
+    text = f"{listing(works)} {'works' if len(works) == 1 else 'work'}; "
+    if unknown or area.state is State.SKIPPED:
+        return Area(area.name, State.SKIPPED, text + (main_reason(unknown) if unknown else area.text))
+    names = [_CONNECTIONS[result.code] for result in left]
+    return Area(area.name, State.PASSED, f"{text}{listing(names)} {'was' if len(names) == 1 else 'were'} not tried")
 
 
 @cache

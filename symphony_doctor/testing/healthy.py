@@ -43,6 +43,7 @@ from symphony_doctor.model.server import (
 )
 from symphony_doctor.model.services import AdvertisedAddress, ClusterInfo, Extension, Ui, UiAnswer
 from symphony_doctor.model.stored_copy import StoredCopies, StoredCopy
+from symphony_doctor.testing.client_paths import with_working_paths
 from symphony_doctor.testing.load_balancers import behind, page_examples
 from symphony_doctor.testing.parts import (
     NOW,
@@ -86,7 +87,7 @@ def _healthy(nodes: int) -> Cluster:
         ),
     )
     return replace(
-        cluster,
+        with_working_paths(cluster),
         earlier=Seen(replace(cluster, observed_at=NOW - 5), "the server responses of an earlier sample"),
         credentials=Seen((Located(token("user", "U" + "B" * 55, SYSTEM), "system.creds"),), "system.creds"),
         cluster_info=Seen(ClusterInfo(replicas_wanted(nodes)), "cirata.services.cluster.info"),

@@ -31,6 +31,7 @@ from symphony_doctor.sources.observation import (
     ServerAnswers,
     ServiceAnswer,
     UiAnswers,
+    WalkedPaths,
 )
 from symphony_doctor.testing import healthy
 
@@ -90,7 +91,7 @@ def test_any_observation_comes_back_equal(observation: Observation) -> None:
 
 EVERY = (
     NodeFiles, ServerAnswers, RouteProbe, PortProbe, ResolverPack, LoadBalancerFile, GivenLog, UiAnswers,
-    ServiceAnswer, ExtensionAnswers, GivenCredentials, UsedAccess, StreamListing,
+    ServiceAnswer, ExtensionAnswers, GivenCredentials, UsedAccess, StreamListing, WalkedPaths,
 )  # fmt: skip
 
 
