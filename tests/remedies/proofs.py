@@ -159,6 +159,10 @@ ELSEWHERE: Mapping[str, str] = {
         "tests/integration/test_accounting.py",
     ),
     "SV014 restart": "tests/integration/test_stuck_changes.py",
+    **dict.fromkeys(
+        ("LB005 _reload", "LB006 _reload", "LB007 _reload", "UI003 edit", "UI004 edit"),
+        "tests/integration/test_client_paths.py",
+    ),
     "LB003 edit": "tests/integration/test_load_balancers.py",
     "QU001 form_again": "tests/integration/test_first_start.py",
     "JS016 _lead": "tests/integration/test_copies.py",
@@ -185,6 +189,11 @@ ELSEWHERE: Mapping[str, str] = {
     "AC010 _give_back": "tests/integration/test_resolver_directory.py",
     "RT007 _reissue_for_routes": "tests/integration/test_tls.py",
     "RT007 _untrusted": "tests/integration/test_tls.py",
+    "RT007 _append": "tests/integration/test_chains.py",
+    "RT007 restart": "tests/integration/test_chains.py",
+    "SV016 _append": "tests/integration/test_chains.py",
+    "SV016 restart": "tests/integration/test_chains.py",
+    "LB012 edit": "tests/integration/test_closed_connections.py",
     "SV006 _files": "tests/integration/test_account_states.py",
     **dict.fromkeys(
         ("SY001 edit", "SY002 edit", "SY003 _restrict", "SY005 edit", "SY005 restart"),
@@ -193,5 +202,5 @@ ELSEWHERE: Mapping[str, str] = {
 }
 """Remedies that a test of their own follows: the fault needs more than the lab has."""
 
-NO_DATA = frozenset({"LB001 change", "LB002 change", "LB003 change", "LB004 change"})
-"""They change a load balancer, which has no data: `tests/integration/test_load_balancers.py` has them."""
+NO_DATA = frozenset({"LB001 change", "LB002 change", "LB003 change", "LB004 change", "LB008 change", "LB009 change"})
+"""They change a load balancer, which has no data: see `test_load_balancers.py` and `test_real_proxies.py`."""
