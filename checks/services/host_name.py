@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Because,
+    ClientPath,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -14,6 +15,8 @@ from symphony_doctor.api import (
     Missing,
     Node,
     Port,
+    Protocol,
+    ProxyListener,
     Reason,
     Remedy,
     Same,
@@ -41,7 +44,7 @@ _FIXED = "Every API token contains this name, and only a new setup changes it."
     "SY004",
     name="external-host-name",
     severity=Severity.WARNING,
-    needs=(Kind.SYMPHONY_CONFIG, Kind.CERTIFICATES, Kind.LOAD_BALANCERS),
+    needs=(Kind.SYMPHONY_CONFIG, Kind.CERTIFICATES, Kind.LOAD_BALANCERS, Kind.CLIENT_PATHS),
     explained_by=(*DIVIDED, Because("CF008", Same.CLUSTER)),
 )
 def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
@@ -51,8 +54,9 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     to NATS. They fail if that name is not served, even while browsers work under a newer name.
 
     How it is seen: the external host name is in the JWT of the Symphony account. Its claim is not documented, so the
-    doctor takes the only claim that is a host name. It compares the name with the certificates of the client ports, and
-    with the server names of the given proxies. A certificate for the advertised NATS address is accepted too.
+    doctor takes the only claim that is a host name. It compares the name with the server names of the given proxies,
+    and with the certificates of the public address and the client ports. A client port may have a certificate for the
+    advertised NATS address instead.
 
     What else it could be: all extensions set SYMPHONY_ADDRESS, or another proxy serves the external host name. With
     --offline, the advertised NATS address is unknown, and may be a name that the certificate has.
@@ -74,16 +78,38 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     certificates = {node.name: found for node in cluster.nodes if (found := _certificate(node, name.value))}
     if wrong := [entry for is_valid, entry in certificates.values() if not is_valid]:
         yield _not_in_certificate(name, wrong)
-    pools, _ = pools_of(cluster, Service.UI)
+    for optional in (cluster.load_balancers, cluster.client_paths):
+        if isinstance(optional, Missing) and optional.state is not State.NOT_ASKED:
+            yield Gap(None, optional)
+    pools = pools_of(cluster, Service.UI)[0] if isinstance(cluster.load_balancers, Seen) else []
     listeners = [each for placed in pools for use in placed.pool.used_by for each in use.listeners]
-    # a site without a domain name, such as nginx's _ or localhost, is meant for every name
-    named = [each for each in listeners if any("." in host and not is_address(host) for host in each.names)]
-    if named == listeners != [] and not any(_serves(host, name.value) for each in named for host in each.names):
-        yield _not_in_proxy(name, {each.where: each.names for each in named})
-    if isinstance(cluster.load_balancers, Missing) and cluster.load_balancers.state is not State.NOT_ASKED:
-        yield Gap(None, cluster.load_balancers)
-    elif not (certificates or listeners):
+    paths = cluster.client_paths.value if isinstance(cluster.client_paths, Seen) else ()
+    public = [each for each in paths if each.is_public and each.protocol is Protocol.HTTP and _is_domain(each.host)]
+    if sites := _other_sites(name.value, listeners, public):
+        yield _not_in_proxy(name, sites)
+    if not (certificates or listeners or any(isinstance(each.certificate, Seen) for each in public)):
         yield Gap(None, _NOTHING)
+
+
+def _other_sites(name: str, listeners: list[ProxyListener], paths: list[ClientPath]) -> dict[str, tuple[str, ...]]:
+    """Return the names of the proxy by the place where they were seen; nothing if it may serve ``name``."""
+    # the connection to a public address with this name has its own checks
+    if any(_serves(host, name) for each in listeners for host in each.names) or any(
+        each.host == name for each in paths
+    ):
+        return {}
+    presented = {each.url: each.certificate.value for each in paths if isinstance(each.certificate, Seen)}
+    takes_any = not listeners or any(each.takes_other_names for each in listeners)
+    if takes_any and any(each.is_valid_for(name) for each in presented.values()):
+        return {}
+    # a site without a domain name, such as nginx's _ or localhost, is meant for every name
+    is_named = all(any(map(_is_domain, each.names)) for each in listeners)
+    sites = {each.where: each.names for each in listeners if is_named}
+    return sites or {url: each.names for url, each in presented.items() if each.names}
+
+
+def _is_domain(host: str) -> bool:
+    return "." in host and not is_address(host)
 
 
 def _certificate(node: Node, name: str) -> tuple[bool, EvidenceEntry] | None:

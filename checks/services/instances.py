@@ -98,7 +98,12 @@ def _release(version: str) -> tuple[list[int], bool, list[int], str]:
     name="advertised-nats-address",
     severity=Severity.WARNING,
     needs=(Kind.UI,),
-    explained_by=(*(replace(each, same=Same.CLUSTER) for each in DOWN), *SLOW_SERVER, Because("CF007", Same.NODES)),
+    explained_by=(
+        *(replace(each, same=Same.CLUSTER) for each in DOWN),
+        *SLOW_SERVER,
+        Because("CF007", Same.NODES),
+        *(Because(code, Same.CLUSTER) for code in ("LB004", "LB007")),
+    ),
 )
 def advertised_nats_address(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The NATS address that Symphony advertises does not lead to a server of the cluster.

@@ -156,7 +156,13 @@ def test_sy003_unknown_modes_are_not_health() -> None:
 def proxy(names: str) -> Cluster:
     ports = {Service.UI: 8080, Service.WEBSOCKET: 9222, Service.NATS: 4222}
     text = page_examples({service: [f"node1:{port}"] for service, port in ports.items()})
-    return behind(healthy(), text.replace("symphony.example.com", names))
+    return replace(behind(healthy(), text.replace("symphony.example.com", names)), client_paths=Seen((), ""))
+
+
+def presenting(cluster: Cluster, host: str, *names: str) -> Cluster:
+    certificate = Seen(Certificate("s", "i", names, None, NOW + 1e8), "")
+    path = replace(healthy().client_paths.get()[0], host=host, url=f"https://{host}", certificate=certificate)
+    return replace(cluster, client_paths=Seen((path,), ""))
 
 
 def with_certificate(*names: str) -> Cluster:
@@ -181,6 +187,15 @@ def test_sy004_proxy_with_another_name() -> None:
 def test_sy004_near_miss_proxy_serves_the_name(names: str) -> None:
     """A wildcard, a second name, and a site for every name."""
     assert silent("SY004", proxy(names))
+
+
+def test_sy004_the_certificate_of_the_public_address_counts() -> None:
+    no_file = replace(healthy(), load_balancers=Missing.of(Reason.NOT_GIVEN))
+    assert "data.example.com" in only("SY004", presenting(no_file, "data.example.com", "data.example.com")).title
+    assert silent("SY004", presenting(no_file, "data.example.com", "*.example.com"))
+    assert silent("SY004", presenting(proxy("data.example.com"), "data.example.com", "*.example.com"))
+    # without a name, a proxy presents its default certificate
+    assert is_optional("SY004", presenting(no_file, "10.0.0.9", "data.example.com"))
 
 
 def test_sy004_near_miss_nats_has_its_own_name() -> None:
