@@ -17,6 +17,9 @@ from .lab import BALANCER, HostLab, lab_of_hosts, roots
 
 pytestmark = pytest.mark.cluster
 
+CONNECTING = {"LB005", "LB006", "LB007"}
+"""Checks that connect through a load balancer."""
+
 NOT_IN_THE_LAB = {"EX002", "SY004"}
 """Checks that need extensions in an inventory, and a host name in the JWT of the Symphony account."""
 
@@ -113,7 +116,8 @@ def test_ssh_skips_only_what_needs_a_load_balancer_or_a_second_sample(lab: HostL
     lab.set_system_seed(is_there=True)
     done = lab["node1"].doctor(f"run --json --timeout 30s {options}")
     assert (done.status, names(done), roots(done)) == (0, ["node1", "node2", "node3"], [])
-    assert skipped(done) == {"JS012", "LB001", "LB002", "LB003", "LB004", "LB008", "LB009", *NOT_IN_THE_LAB}
+    of_the_file = {"LB001", "LB002", "LB003", "LB004", "LB008", "LB009"}
+    assert skipped(done) == {"JS012", *of_the_file, *CONNECTING, *NOT_IN_THE_LAB}
     assert done.report["next_command"] is None
 
 
@@ -182,7 +186,8 @@ def test_the_load_balancer_of_the_specification_has_no_finding(lab: HostLab) -> 
         # the mirrors of a node that an earlier test has frozen need a heartbeat of their origin
         "run --json --timeout 30s --wait 90s --ssh --samples 2 --interval 1s --load-balancer /run/nginx.conf"
     )
-    assert (done.status, roots(done), skipped(done)) == (0, [], NOT_IN_THE_LAB)
+    # the load balancer has stopped
+    assert (done.status, roots(done), skipped(done)) == (0, [], {*CONNECTING, *NOT_IN_THE_LAB})
 
 
 def test_a_bundle_of_one_node_has_the_journal_and_the_cluster(lab: HostLab) -> None:

@@ -19,6 +19,9 @@ from .conftest import Doctor
 
 pytestmark = pytest.mark.cluster
 
+OF_THE_FILE = ("LB001", "LB002", "LB003", "LB004", "LB008", "LB009")
+"""The checks that read the file. No proxy runs here, so those that connect are skipped."""
+
 HAPROXY = """\
 defaults
   mode http
@@ -77,19 +80,19 @@ def without(text: str, line: str) -> str:
 
 
 def diagnose(lab: Lab, tmp_path: Path, text: str, mode: str = "files") -> tuple[int, dict[str, Any], dict[str, str]]:
-    """Return the exit status, the one finding above info (empty without) and the outcome of each LB check."""
+    """Return the exit status, the one finding above info (empty without) and the outcomes of the file's checks."""
     path = tmp_path / "proxy.conf"
     path.write_text(text)
     status, report = Doctor(lab).run(mode, "--load-balancer", str(path))
     found = [each for each in report["findings"] if each["severity"] != "info"]
     assert len(found) <= 1, found
     assert report["summary"]["crashed"] == 0
-    outcomes = {each["code"]: each["status"] for each in report["checks"] if each["code"].startswith("LB")}
+    outcomes = {each["code"]: each["status"] for each in report["checks"] if each["code"] in OF_THE_FILE}
     return status, found[0] if found else {}, outcomes
 
 
 def test_the_examples_of_the_page_are_healthy(lab: Lab, tmp_path: Path) -> None:
-    passed = dict.fromkeys(("LB001", "LB002", "LB003", "LB004", "LB008", "LB009"), "passed")
+    passed = dict.fromkeys(OF_THE_FILE, "passed")
     for mode in ("files", "both"):
         for text in (page(lab), haproxy(lab)):
             assert diagnose(lab, tmp_path, text, mode) == (0, {}, passed)
@@ -178,7 +181,8 @@ def test_a_file_that_does_not_exist_is_a_wrong_command_line(lab: Lab, tmp_path: 
 def test_without_a_load_balancer_its_checks_are_skipped(lab: Lab) -> None:
     status, report = Doctor(lab).run("files", "--select", "LB")
     assert status == 3  # nothing was checked
-    assert {each["reason"] for each in report["checks"]} == {"no load balancer configuration (--load-balancer)"}
+    reasons = {each["reason"] for each in report["checks"] if each["code"] in OF_THE_FILE}
+    assert reasons == {"no load balancer configuration (--load-balancer)"}
 
 
 def test_lb003_fault_the_nodes_compare_the_origin(start: Callable[..., Lab], tmp_path: Path) -> None:
