@@ -51,7 +51,7 @@ _SECTION = re.compile(r"^([A-Z][a-z]+(?: [a-z]+){1,5}:|Verify:) ")
 
 def builtin_checks() -> tuple[Check, ...]:
     """Return the checks of this distribution."""
-    return load(installed_providers()[:1]).checks
+    return load(installed_providers()[:1]).catalogue
 
 
 def specification_entries() -> Entries:

@@ -50,7 +50,7 @@ def complete_codes(_context: click.Context, _parameter: click.Parameter, typed: 
     from symphony_doctor.workflows.check_selection import load_checks
 
     before, comma, last = typed.rpartition(",")
-    checks = load_checks(()).checks
+    checks = load_checks(()).catalogue
     return [
         CompletionItem(f"{before}{comma}{check.code}", help=check.title)
         for check in checks

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 COMMANDS = {
     "run": "Diagnose a cluster.",
     "verify": "Check the stored messages, and compare them between replicas.",
+    "probe": "Log in, send messages and use a temporary bucket through each node.",
     "fix": "Repair a cluster; view or undo repairs.",
     "credentials": "Write credentials of the system account to a file.",
     "join": "Turn one instance into a cluster, or add nodes, without data loss.",

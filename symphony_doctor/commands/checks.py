@@ -56,7 +56,7 @@ def list_(checks_directories: tuple[Path, ...], verbose: bool) -> None:
     from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 
     loaded = load_checks(checks_directories)
-    click.echo(list_checks(loaded.checks, verbose=verbose))
+    click.echo(list_checks(loaded.catalogue, verbose=verbose))
     for line in not_loaded(loaded):
         click.echo(f"not loaded: {line}", err=True)
 
@@ -68,10 +68,12 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     """Explain a check: meaning, detection, other causes, repair and verification."""
     import shutil
 
+    from symphony_doctor.engine.load import Loaded
     from symphony_doctor.reports.check_list import explain_check
     from symphony_doctor.workflows.check_selection import choose, load_checks
 
-    chosen = choose(load_checks(checks_directories), [code], [])
+    loaded = load_checks(checks_directories)
+    chosen = choose(Loaded(loaded.catalogue, loaded.broken), [code], [])
     width = min(100, shutil.get_terminal_size().columns)
     click.echo("\n\n".join(explain_check(check, width=width) for check in chosen))
 
@@ -103,12 +105,12 @@ def new(code: str, name: str | None, directory: Path | None, built_in: bool) -> 
     if built_in and directory is not None:
         raise UsageError("Use either --built-in or --checks-dir, not both")
     if built_in:
-        check, tests = write_built_in(Path(), code, name, load_checks(()).checks)
+        check, tests = write_built_in(Path(), code, name, load_checks(()).catalogue)
         option = ""
     else:
         directory = directory or Path("rules")
         existing = load_checks((directory,) if directory.is_dir() and any(directory.glob("*.py")) else ())
-        check, tests = write_in_directory(directory, code, name, existing.checks)
+        check, tests = write_in_directory(directory, code, name, existing.catalogue)
         option = f" --checks-dir {shlex.quote(str(directory))}"
     click.echo(f"Created {check} and {tests}.")
     click.echo(f"Test the check:  python -m pytest {shlex.quote(str(tests))}")

@@ -25,6 +25,7 @@ from symphony_doctor.engine.isolation import Failure, attempt_each, describe_exc
 from symphony_doctor.engine.providers import GROUP, Provider
 from symphony_doctor.model.action import Action, RepairRefused
 from symphony_doctor.model.check import Check
+from symphony_doctor.model.cluster import Kind
 from symphony_doctor.model.earlier_api import adapted_action
 
 DEADLINE = 10.0
@@ -39,10 +40,17 @@ class LoadFailure(Struct, frozen=True):
 
 
 class Loaded(Struct, frozen=True):
-    """The checks sorted by code, and what could not be loaded."""
+    """The checks of a diagnosis sorted by code, and what could not be loaded."""
 
     checks: tuple[Check, ...]
     broken: tuple[LoadFailure, ...]
+    of_probe: tuple[Check, ...] = ()
+    """the checks that need the results of `probe`; no other command runs them"""
+
+    @property
+    def catalogue(self) -> tuple[Check, ...]:
+        """Return the checks of all commands, sorted by code."""
+        return tuple(sorted((*self.checks, *self.of_probe), key=lambda each: each.code))
 
 
 def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded:
@@ -71,7 +79,9 @@ def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded
                     broken.append(LoadFailure(provider.origin, taken))
         if is_empty:
             broken.append(LoadFailure(provider.origin, "it contains no checks"))
-    return Loaded(tuple(checks[code] for code in sorted(checks)), tuple(broken))
+    every = [checks[code] for code in sorted(checks)]
+    of_probe = tuple(each for each in every if Kind.PROBE in each.needs)
+    return Loaded(tuple(each for each in every if Kind.PROBE not in each.needs), tuple(broken), of_probe)
 
 
 def _taken(check: Check, checks: dict[str, Check], names: dict[str, str]) -> str | None:

@@ -22,6 +22,7 @@ def overview_of(cluster: Cluster) -> Overview:
         streams=placements_of(cluster),
         moments=moments_of(cluster),
         verified=verified_of(cluster),
+        probe=cluster.probe.value if isinstance(cluster.probe, Seen) else None,
     )
 
 

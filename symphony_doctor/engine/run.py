@@ -17,6 +17,7 @@ from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind
 from symphony_doctor.model.earlier_api import is_version_1, results_of, with_shell_lines
 from symphony_doctor.model.evidence import EvidenceMissing, Missing, Reason, State
 from symphony_doctor.model.finding import Finding, Gap
+from symphony_doctor.model.probe import is_probe_stream
 from symphony_doctor.model.report import CheckResult, Status
 
 DEADLINE = 20.0
@@ -150,10 +151,11 @@ def _run_one(check: Check, cluster: Cluster, thresholds: dict[str, float]) -> _S
     try:
         for said in results_of(check, cluster, thresholds):
             sound = _sound(said)
-            if isinstance(sound, Finding):
-                findings.append(_interned(with_shell_lines(sound, check), parts))
-            else:
+            if isinstance(sound, Gap):
                 gaps.append(sound)
+            # the bucket of a probe holds no data, and the next probe removes it
+            elif not (sound.subject.kind == "stream" and is_probe_stream(sound.subject.name)):
+                findings.append(_interned(with_shell_lines(sound, check), parts))
             if len(findings) + len(gaps) > most:
                 return _Said((), (), f"yielded more than {most} findings", time.perf_counter() - began)
     except EvidenceMissing as error:

@@ -8,6 +8,7 @@ from functools import lru_cache
 from msgspec import Struct
 
 from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.probe import ProbeResults
 
 
 class NodeState(StrEnum):
@@ -195,6 +196,7 @@ class Overview(Struct, frozen=True):
     streams: tuple[Placement, ...] = ()
     moments: tuple[Moment, ...] = ()
     verified: Verified | None = None
+    probe: ProbeResults | None = None
 
 
 EMPTY = Overview()

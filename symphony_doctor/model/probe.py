@@ -92,3 +92,5 @@ class ProbeResults(Struct, frozen=True):
     clients: tuple[ProbeClient, ...] = ()
     bucket: ProbeBucket = ProbeBucket()
     providers: Evidence[tuple[OidcProvider, ...]] = NOT_ASKED
+    is_own_user: bool = False
+    """the doctor made the user from the seed of the Symphony account"""

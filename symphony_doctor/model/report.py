@@ -220,6 +220,9 @@ class Report(Struct, frozen=True):
     @property
     def is_partial(self) -> bool:
         """Tell whether only the name or the greeting of a node is known, so that there may be more nodes and faults."""
+        if self.overview.probe is not None:
+            # a probe needs no more than a login, and what it lacks makes it unproven
+            return not self.nodes
         sources = [set(node.sources) for node in self.nodes]
         # an ordinary account adds to the files of one node; alone it sees too little
         enough = {"files", "nats", "account"} if any("files" in each for each in sources) else {"files", "nats"}

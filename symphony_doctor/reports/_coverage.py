@@ -21,6 +21,9 @@ _WORDS: Final = {
 
 def access_words(report: Report) -> str:
     """Say by which means the state of the servers was obtained; nothing if no server was reached."""
+    if (probe := report.overview.probe) is not None:
+        name = one_line(probe.source.rpartition("/")[2])
+        return "Symphony account (its seed)" if probe.is_own_user else f"the user in {name}" if name else ""
     used = [each for each in report.access if each.failure is None]
     # the name of a file is enough for one line; the JSON report has its path
     said = (_WORDS[each.means].format(source=each.source.rpartition("/")[2], account=each.account) for each in used)

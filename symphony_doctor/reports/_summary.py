@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import NodeState, Verified
+from symphony_doctor.model.probe import ProbeResults
 from symphony_doctor.model.reason import Reason, sentence
 from symphony_doctor.model.report import (
     CheckResult,
@@ -30,6 +31,7 @@ from symphony_doctor.reports._problems import Problem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, one_line, plural
 from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
+from symphony_doctor.reports.probed import passed_words, probe_lines
 from symphony_doctor.reports.verified import verified_lines
 
 
@@ -166,7 +168,7 @@ def _verdict(report: Report) -> Verdict:
     severity = max((item.severity for item in report.findings), default=None)
     doubts = _doubts(report)
     idle = len(_not_given(report))
-    has_skipped = bool(_needed(report))
+    has_skipped = bool(_needed(report)) and report.overview.probe is None
     if problems:
         found = f"{_problem_words(problems, report)}{muted_words(report)}"
         return Verdict(". ".join([found, *doubts]), severity, proven=False, has_skipped=has_skipped)
@@ -182,6 +184,8 @@ def _verdict(report: Report) -> Verdict:
         still = f"No new problem{_since(report)}; {_remaining(len(left))}{muted_words(report)}"
         worst = max(item.severity for item in left)
         return Verdict(". ".join([still, *doubts]), worst, proven=False, has_skipped=has_skipped)
+    if (probe := report.overview.probe) is not None:
+        return _probe_verdict(report, probe, severity)
     if (verified := report.overview.verified) is not None and not report.findings:
         return _verified_verdict(report, verified, doubts)
     checks = f"{plural(passed, 'check')} passed"
@@ -202,6 +206,15 @@ def _verdict(report: Report) -> Verdict:
     return Verdict(
         f"Healthy: {checks}{skipped}{notes}{muted_words(report)}", severity, proven=True, has_skipped=idle > 0
     )
+
+
+def _probe_verdict(report: Report, probe: ProbeResults, severity: Severity | None) -> Verdict:
+    """Return the verdict of a `probe` without problems. It does not cover cluster health."""
+    place = passed_words(probe)
+    if report.is_unproven or report.is_interrupted or report.problems or report.results_of(Status.CRASHED):
+        text = f"No failure {place}, but the probe is incomplete" if place else "The probe is incomplete"
+        return Verdict(f"{text}{muted_words(report)}", severity, proven=False)
+    return Verdict(f"Probe passed {place}".rstrip() + muted_words(report), severity, proven=True)
 
 
 def _verified_verdict(report: Report, verified: Verified, doubts: list[str]) -> Verdict:
@@ -310,6 +323,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
         *([Line("Access", words)] if (words := access_words(report)) else ()),
         Line("Read", _evidence_summary(report)),
         *(Line(label, text) for label, text in verified_lines(report.overview.verified)),
+        *(Line(label, text) for label, text in probe_lines(report.overview.probe)),
         *_missing_evidence(report),
         *(Line("Unavailable", one_line(why), loud=True) for why in report.unseen),
         *(Line("Differs", one_line(text), loud=True) for text in report.differences),
@@ -324,6 +338,8 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
 def notices(report: Report) -> tuple[Line, ...]:
     """Return what an operator must know besides the findings: crashes, unusable input, changes, ended mutes."""
     skipped = {"Access", "Read", "Not read", "Skipped", "Incomplete", "Optional", "Muted", "Mute unused", "Masked"}
+    # these stand below the matrix
+    skipped |= {label for label, _ in probe_lines(report.overview.probe)}
     nodes = {node.name for node in report.nodes if node.missing}
     return tuple(
         line
@@ -399,6 +415,9 @@ def _doubts(report: Report) -> list[str]:
         doubts.append(f"The repair left {plural(len(report.differences), 'difference')} from the state before it")
     if crashed:
         doubts.append(f"{plural(crashed, 'check')} crashed")
+    if report.overview.probe is not None:
+        # the matrix shows what was not tried
+        return doubts
     skipped = _needed(report)
     if skipped:
         doubts.append(_skipped_words(report, skipped))

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, TypeAlias
 
 from msgspec import Struct, field
 
 from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity, Subject
 from symphony_doctor.model.overview import Verified
+from symphony_doctor.model.probe import ProbeClient, ProbeResults, ProbeStep
 from symphony_doctor.model.report import (
     BaselineChanges,
     CheckResult,
@@ -254,6 +256,46 @@ class VerifiedV1(Struct, frozen=True):
     skipped: list[SkippedStreamV1]
 
 
+class ProbeStepV1(Struct, frozen=True):
+    """One step of a probe. ``unknown``: it failed because of the doctor's access or machine."""
+
+    status: Literal["passed", "failed", "unknown", "not tried"]
+    ms: float | None
+    reason: str
+
+
+class ProbeClientV1(Struct, frozen=True):
+    """The steps through a node or a public address; ``messages`` by the name of the receiver."""
+
+    name: str
+    public: bool
+    node: str | None
+    login: ProbeStepV1
+    messages: dict[str, ProbeStepV1]
+    write: ProbeStepV1
+    read: ProbeStepV1
+
+
+class ProbeBucketV1(Struct, frozen=True):
+    """The temporary bucket; ``leftovers`` are the removals of those of earlier probes, by name."""
+
+    name: str
+    replicas: int
+    storage: str
+    create: ProbeStepV1
+    remove: ProbeStepV1
+    leftovers: dict[str, ProbeStepV1]
+
+
+class ProbeV1(Struct, frozen=True):
+    """The results of `probe`; ``oidc`` has the request for each discovery document, by its URL."""
+
+    account: str | None
+    clients: list[ProbeClientV1]
+    bucket: ProbeBucketV1 | None
+    oidc: dict[str, ProbeStepV1]
+
+
 class ReportV1(Struct, frozen=True):
     """The whole document."""
 
@@ -274,6 +316,7 @@ class ReportV1(Struct, frozen=True):
     access: list[AccessV1] = field(default_factory=list)
     next_command: str | None = None
     verified: VerifiedV1 | None = None
+    probe: ProbeV1 | None = None
 
 
 def to_json(report: Report) -> str:
@@ -326,6 +369,7 @@ def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
         ],
         next_command=writable(shell_line(*report.next_command)) if report.next_command else None,
         verified=_verified(report.overview.verified) if report.overview.verified is not None else None,
+        probe=_probe(report.overview.probe) if report.overview.probe is not None else None,
     )
 
 
@@ -416,6 +460,31 @@ def _verified(sums: Verified) -> VerifiedV1:
     return VerifiedV1(nodes, sums.streams, sums.copies, sums.size, sums.unchecked, sums.alone, skipped)
 
 
+def _probe(results: ProbeResults) -> ProbeV1:
+    def step(found: ProbeStep) -> ProbeStepV1:
+        if found.seconds is not None:
+            return ProbeStepV1("passed", round(found.seconds * 1000, 3), "")
+        if found.failure is None:
+            return ProbeStepV1("not tried", None, "")
+        return ProbeStepV1("failed" if found.is_fault else "unknown", None, writable(found.failure.why))
+
+    def named(steps: Iterable[tuple[str, ProbeStep]]) -> dict[str, ProbeStepV1]:
+        return {writable(name): step(each) for name, each in steps}
+
+    def client(each: ProbeClient) -> ProbeClientV1:
+        steps = step(each.login), named(each.messages), step(each.write), step(each.read)
+        return ProbeClientV1(writable(each.name), each.is_public, writable(each.node) or None, *steps)
+
+    bucket, providers = results.bucket, results.providers.value if isinstance(results.providers, Seen) else ()
+    steps = step(bucket.create), step(bucket.remove), named(bucket.leftovers)
+    return ProbeV1(
+        account=writable(results.account) or None,
+        clients=[client(each) for each in results.clients],
+        bucket=ProbeBucketV1(bucket.name, bucket.replicas, bucket.storage, *steps) if bucket.name else None,
+        oidc=named((each.url, each.fetch) for each in providers),
+    )
+
+
 def _members(value: object) -> dict[str, object]:
     if not isinstance(value, Struct):
         raise TypeError(f"{type(value).__name__} is not part of a report")
@@ -433,6 +502,7 @@ def _members(value: object) -> dict[str, object]:
             "thresholds": value.thresholds,
             "interrupted": value.interrupted,
             "verified": value.verified,
+            "probe": value.probe,
         }
         return {name: member for name, member in members.items() if there.get(name, True)}
     return members

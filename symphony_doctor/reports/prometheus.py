@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
 from symphony_doctor.model.finding import Severity, account_of
+from symphony_doctor.model.probe import ProbeResults, ProbeStep
 from symphony_doctor.model.report import MuteState, Report, ReportedFinding, Status
 from symphony_doctor.reports._summary import muted_by
 from symphony_doctor.reports._words import one_line
@@ -64,6 +65,7 @@ def to_prometheus(report: Report) -> str:
         gauge("jwt_expiry_timestamp_seconds", "Time at which a JWT expires.", "kind", "subject", "name"),
         (((cluster, each.kind, each.subject, each.name), each.at) for each in report.jwts),
     )
+    _add_probe(report.overview.probe, cluster, gauge)
     if report.mutes:
         gauge("muted_findings", "Number of muted findings, including related findings.").labels(cluster).set(
             len(report.muted)
@@ -75,6 +77,28 @@ def to_prometheus(report: Report) -> str:
         for found, _, _ in muted_by(report):
             muted.labels(cluster, *_labels(found)).set(1)
     return generate_latest(registry).decode()
+
+
+def _add_probe(results: ProbeResults | None, cluster: str, gauge: Callable[..., Gauge]) -> None:
+    if results is None:
+        return
+    labels = ("client", "step", "to")
+    passed = gauge("probe_step_passed", "1 if a step of the probe succeeded, 0 if it failed.", *labels)
+    seconds = gauge("probe_step_seconds", "Duration of a step of the probe that succeeded.", *labels)
+    for names, step in _probe_steps(results):
+        if step.is_passed or step.is_fault:
+            passed.labels(cluster, *map(one_line, names)).set(step.is_passed)
+        if step.seconds is not None:
+            seconds.labels(cluster, *map(one_line, names)).set(step.seconds)
+
+
+def _probe_steps(results: ProbeResults) -> Iterator[tuple[tuple[str, str, str], ProbeStep]]:
+    for each in results.clients:
+        for name, step in (("login", each.login), ("write", each.write), ("read", each.read)):
+            yield (each.name, name, ""), step
+        yield from (((each.name, "message", receiver), step) for receiver, step in each.messages)
+    yield ("", "create", ""), results.bucket.create
+    yield ("", "remove", ""), results.bucket.remove
 
 
 def _set_earliest(gauge: Gauge, times: Iterable[tuple[tuple[str, ...], float]]) -> None:

@@ -17,7 +17,7 @@ def load_checks(directories: tuple[Path, ...], judging: Judging = DEFAULT_JUDGIN
     """Load the installed checks and those of the directories named; what is to be judged otherwise has to be theirs."""
     loaded = load(providers(directories))
     try:
-        check_judging(judging, loaded.checks)
+        check_judging(judging, loaded.catalogue)
     except UnknownCode as error:
         raise _with_lost(error, loaded) from None
     return loaded
@@ -35,6 +35,10 @@ def not_loaded(loaded: Loaded) -> tuple[str, ...]:
 
 def choose(loaded: Loaded, wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
     """Choose of the checks that were loaded; a code that no check has may be that of one that could not be."""
+    wanted = tuple(wanted)
+    for each in loaded.of_probe:
+        if any(pattern.upper() in {each.code, each.code[:2]} or pattern == each.name for pattern in wanted):
+            raise UnknownCode(f"{each.code} is a check of `symphony-doctor probe`")
     try:
         return select(loaded.checks, wanted, ignored)
     except UnknownCode as error:

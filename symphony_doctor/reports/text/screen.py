@@ -27,6 +27,7 @@ from symphony_doctor.reports._summary import (
 )
 from symphony_doctor.reports._words import clock, one_line, plural
 from symphony_doctor.reports.areas import Area, State, areas_of
+from symphony_doctor.reports.probed import FAILED, NOT_MADE, UNKNOWN, matrix, probe_lines
 
 Span: TypeAlias = tuple[str, str]
 """A text and its style, in the words of rich."""
@@ -49,6 +50,8 @@ _STATUS_STYLES: Final = {
     Status.SKIPPED: "yellow",
     Status.CRASHED: "bold white on red",
 }
+_CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "dim"}
+_CELL, _SHORTEST_NAME = 6, 12
 _NARROWEST: Final = 40
 _DATA_AT_RISK: Final = "DL"
 """Findings of this family stand above the areas."""
@@ -69,6 +72,7 @@ def to_screen(report: Report, *, width: int = 80, color: bool = False, verbosity
 
 def _fill(page: _Page, report: Report, *, verbose: bool) -> None:
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
+    probe = report.overview.probe
     if words := access_words(report):
         page.wrap([(f"Access: {words}", "dim")], hanging=8)
     start = page.height if words else 0
@@ -79,7 +83,12 @@ def _fill(page: _Page, report: Report, *, verbose: bool) -> None:
     at_risk = [problem for problem in problems if problem.code.startswith(_DATA_AT_RISK) and not problem.is_note]
     page.problems(at_risk, verbose=verbose)
     # the verdict names the next step; a hint at a further option would compete with it
-    if areas := [each for each in areas_of(report) if not (report.next_command and each.is_optional)]:
+    if probe is not None:
+        if rows := matrix(probe):
+            page.blank()
+            page.matrix(rows)
+        page.notices(Line(label, text) for label, text in probe_lines(probe))
+    elif areas := [each for each in areas_of(report) if not (report.next_command and each.is_optional)]:
         if page.height != start:
             page.blank()
         page.areas(areas)
@@ -185,6 +194,15 @@ class _Page:
                 (f" {area.name:<15} ", ""),
                 (text, "dim" if area.state is State.SKIPPED else ""),
             )
+
+    def matrix(self, rows: Sequence[Sequence[str]]) -> None:
+        """Add the matrix of a probe. Names are cut where the times would not fit."""
+        room = max(_SHORTEST_NAME, self._width - 2 - _CELL * (len(rows[0]) - 1))
+        width = min(room, max(cell_len(row[0]) for row in rows))
+        for at, (name, *cells) in enumerate(rows):
+            label, usual = _cut(name, width), "" if at else "dim"
+            spans = ((f" {cell:>{_CELL - 1}}", _CELL_STYLES.get(cell, usual)) for cell in cells)
+            self.add(("  ", ""), (label + " " * (width - cell_len(label)), usual), *spans)
 
     def nodes(self, report: Report) -> None:
         """Add the table of nodes, and what is wrong with nodes, routes and streams."""

@@ -1,0 +1,1 @@
+"""Checks of what `probe` has tried. `run` does not have them."""

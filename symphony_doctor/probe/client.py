@@ -1,0 +1,244 @@
+"""A small NATS client on a ``Channel``. nats-py needs aiohttp for WebSockets, and logs in to whoever greets."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import secrets
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from symphony_doctor.formats.position import NOT_JSON
+from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.probe import ProbeStep
+from symphony_doctor.sources.channel import Channel
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.nats.credentials import Credentials
+from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
+from symphony_doctor.sources.nats.own_users import USER_INFO
+
+NO_RESPONDERS: Final = 503
+
+_LARGEST_MESSAGE: Final = 8 * 1024 * 1024
+_RESEND: Final = 2.0
+"""Seconds after which a request without a reply is sent again: a new leader drops what the old one had."""
+_PAUSE: Final = 0.05
+"""Seconds before a request is repeated after a temporary error. Each further pause is twice as long."""
+
+
+class StepError(Exception):
+    """A step has failed. ``step`` is its result."""
+
+    def __init__(self, failure: Missing, *, is_fault: bool) -> None:
+        super().__init__(failure.why)
+        self.step = ProbeStep(failure=failure, is_fault=is_fault)
+
+
+async def timed(work: Awaitable[object]) -> ProbeStep:
+    """Return the duration of a step, or its failure."""
+    began = time.perf_counter()
+    try:
+        await work
+    except StepError as error:
+        return error.step
+    return ProbeStep(time.perf_counter() - began)
+
+
+class Message(Struct, frozen=True):
+    """A message. ``status`` is that of its header, such as ``NO_RESPONDERS``; 0 if it has none."""
+
+    data: bytes
+    status: int = 0
+
+
+class Client:
+    """A connection with a logged-in user. Its methods raise ``StepError``."""
+
+    def __init__(self, channel: Channel, user: Credentials, seconds: float) -> None:
+        self.seconds = seconds
+        self.lost: StepError | None = None
+        self._channel = channel
+        self._permissions = user.permissions
+        self.inbox_prefix = f"{user.inbox_prefix or '_INBOX'}.{secrets.token_hex(8)}"
+        self._numbers = itertools.count(1)
+        self._inboxes: dict[str, asyncio.Queue[Message | None]] = {}
+        self._received = bytearray()
+        self._reader = asyncio.create_task(self._read())
+
+    async def start(self) -> None:
+        """Subscribe to replies, and ask for the user's permissions: a scoped signing key keeps them out of the JWT."""
+        await self._subscribe(f"{self.inbox_prefix}.*")
+        if self.can_publish(USER_INFO):
+            with contextlib.suppress(*NOT_JSON):
+                reply = await self.request(USER_INFO)
+                user = msgspec.json.decode(reply.data, type=Envelope[UserInfo]).data or UserInfo()
+                self._permissions = user.permissions or self._permissions
+
+    async def close(self) -> None:
+        """End the connection."""
+        self._reader.cancel()
+        self._channel.close()
+        await asyncio.wait({self._reader})
+
+    def can_publish(self, subject: str) -> bool:
+        """Tell whether the user may publish to a subject."""
+        return self._permissions.publish.permits(subject)
+
+    def require(self, *subjects: str) -> None:
+        """Raise unless the user may publish to all subjects: a server logs each violation."""
+        for subject in subjects:
+            if not self.can_publish(subject):
+                raise StepError(Missing.of(Reason.NOT_ALLOWED, subject), is_fault=False)
+
+    async def serve(self, subject: str) -> bool:
+        """Reply to each request on a subject from now on. Return false if the user may not."""
+        if not (self._permissions.subscribe.permits(subject) and self.can_publish("_INBOX.x.x")):
+            return False
+        await self._subscribe(subject)
+        return True
+
+    async def request(
+        self, subject: str, body: bytes = b"", is_final: Callable[[Message], bool] = lambda _: True
+    ) -> Message:
+        """Repeat a request until a reply ``is_final``. At the timeout, return the last reply if there was one."""
+        self.require(subject)
+        deadline, pause = Deadline.after(self.seconds), _PAUSE
+        last: Message | None = None
+        with self._inbox() as (inbox, replies):
+            while deadline.remaining:
+                await self._publish(subject, body, inbox)
+                reply = await self._next(replies, min(_RESEND, deadline.remaining))
+                if reply is not None:
+                    if is_final(reply):
+                        return reply
+                    last = reply
+                    await asyncio.sleep(min(pause, deadline.remaining))
+                    pause *= 2
+        if last is None:
+            raise StepError(self._timeout("no response"), is_fault=True)
+        return last
+
+    async def deliver(self, receiver: Client) -> float:
+        """Publish until a message reaches another client, and return the seconds that this message took.
+
+        The first one can be lost while the subscription is still on its way through the routes.
+        """
+        deadline, pause = Deadline.after(self.seconds), _PAUSE
+        sent: dict[bytes, float] = {}
+        with receiver._inbox() as (inbox, messages):
+            if not self.can_publish(inbox):
+                raise StepError(Missing.of(Reason.NOT_ALLOWED, f"{inbox.partition('.')[0]}.>"), is_fault=False)
+            while deadline.remaining:
+                body = secrets.token_hex(8).encode()
+                sent[body] = time.perf_counter()
+                await self._publish(inbox, body)
+                message = await receiver._next(messages, min(pause, deadline.remaining))
+                if message is not None and message.data in sent:
+                    return time.perf_counter() - sent[message.data]
+                pause *= 2
+        raise StepError(self._timeout("no message arrived"), is_fault=True)
+
+    def _timeout(self, what: str) -> Missing:
+        return Missing(State.TIMED_OUT, f"{what} within {self.seconds:g} s")
+
+    @contextlib.contextmanager
+    def _inbox(self) -> Iterator[tuple[str, asyncio.Queue[Message | None]]]:
+        subject = f"{self.inbox_prefix}.{next(self._numbers)}"
+        self._inboxes[subject] = asyncio.Queue()
+        try:
+            yield subject, self._inboxes[subject]
+        finally:
+            del self._inboxes[subject]
+
+    async def _next(self, messages: asyncio.Queue[Message | None], seconds: float) -> Message | None:
+        message = None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                message = await messages.get() if self.lost is None else None
+        if message is None and self.lost is not None:
+            raise self.lost
+        return message
+
+    async def _subscribe(self, subject: str) -> None:
+        if not self._permissions.subscribe.permits(subject):
+            denied = Missing.of(Reason.NOT_ALLOWED, f"subscription to {subject.partition('.')[0]}.>")
+            raise StepError(denied, is_fault=False)
+        await self._write(f"SUB {subject} {next(self._numbers)}\r\n".encode())
+
+    async def _publish(self, subject: str, body: bytes, reply: str = "") -> None:
+        words = filter(None, ("PUB", subject, reply, str(len(body))))
+        await self._write(" ".join(words).encode() + b"\r\n" + body + b"\r\n")
+
+    async def _write(self, data: bytes) -> None:
+        if self.lost is None:
+            try:
+                async with asyncio.timeout(self.seconds):
+                    await self._channel.write(data)
+            except OSError:
+                self._lose("closed by the other side")
+        if self.lost is not None:
+            raise self.lost
+
+    def _lose(self, why: str, *, is_fault: bool = True) -> None:
+        if self.lost is None:
+            self.lost = StepError(Missing.of(Reason.CONNECTION_LOST, detail=why), is_fault=is_fault)
+        for each in self._inboxes.values():
+            each.put_nowait(None)
+
+    async def _read(self) -> None:
+        try:
+            while True:
+                await self._handle(await self._line())
+        except (OSError, StepError):
+            self._lose("closed by the other side")
+        except (ValueError, IndexError):
+            self._lose("the server sent an invalid message")
+
+    async def _handle(self, line: bytes) -> None:
+        kind, *words = line.decode("utf-8", "replace").split()
+        if kind == "PING":
+            await self._write(b"PONG\r\n")
+        elif kind == "-ERR":
+            text = " ".join(words).strip("'")[:200]
+            self._lose(text, is_fault=not is_limit_of_user(text))
+        elif kind in {"MSG", "HMSG"}:
+            size, header_size = int(words.pop()), int(words.pop()) if kind == "HMSG" else 0
+            if not 0 <= header_size <= size <= _LARGEST_MESSAGE:
+                raise ValueError(size)
+            content = await self._take(size + 2)
+            status = content[:header_size].partition(b"\r\n")[0].split()[1:2]
+            subject, _, *reply = words
+            if subject in self._inboxes:
+                self._inboxes[subject].put_nowait(Message(content[header_size:size], int(status[0]) if status else 0))
+            elif reply and reply[0].startswith("_INBOX.") and not subject.startswith(self.inbox_prefix):
+                await self._publish(reply[0], b"")
+
+    async def _line(self) -> bytes:
+        while (end := self._received.find(b"\n")) < 0:
+            if len(self._received) > _LARGEST_MESSAGE:
+                raise ValueError(len(self._received))
+            await self._receive()
+        return await self._take(end + 1)
+
+    async def _take(self, size: int) -> bytes:
+        while len(self._received) < size:
+            await self._receive()
+        taken = bytes(self._received[:size])
+        del self._received[:size]
+        return taken
+
+    async def _receive(self) -> None:
+        if not (data := await self._channel.read()):
+            raise ConnectionResetError
+        self._received += data
+
+
+def is_limit_of_user(error: str) -> bool:
+    """Tell whether an error of a server is about the permissions or limits of the user, and not about the cluster."""
+    parts = ("permissions violation", "account active connections", "maximum subscriptions", "maximum payload")
+    return any(each in error.lower() for each in parts)

@@ -1,0 +1,159 @@
+"""The discovery document of the OIDC provider. It is the only request of the doctor that leaves the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import http.client
+import ssl
+import time
+from functools import partial
+from http import HTTPStatus
+from pathlib import Path
+from typing import Final
+from urllib.parse import SplitResult, urljoin, urlsplit
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.formats.position import NOT_JSON
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.probe import OidcProvider, ProbeStep
+from symphony_doctor.probe.client import StepError
+from symphony_doctor.probe.login import UNKNOWN_ISSUER
+from symphony_doctor.sources.deadline import Deadline, connection_failure, run_in_thread
+
+WELL_KNOWN: Final = "/.well-known/openid-configuration"
+LARGEST_DOCUMENT: Final = 256 * 1024
+
+_MOST_REDIRECTS: Final = 3
+_REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
+_ACCESS_STATUSES: Final = frozenset({401, 403, 407, 429})
+"""Responses that depend on who asks."""
+_EXAMPLES: Final = (".example", ".example.com", ".example.net", ".example.org")
+"""Names for documentation (RFC 2606). The lab's symphony.config has one."""
+_HOSTS_FILE: Final = Path("/etc/hosts")
+
+
+class _Document(Struct):
+    issuer: str
+    code_challenge_methods_supported: tuple[str, ...] | None = None
+    id_token_signing_alg_values_supported: tuple[str, ...] | None = None
+    scopes_supported: tuple[str, ...] | None = None
+
+
+async def discover_providers(
+    cluster: Cluster, authority: Path | None, seconds: float
+) -> Evidence[tuple[OidcProvider, ...]]:
+    """Fetch the document of each issuer in the nodes' symphony.config. ``authority`` is trusted beside the system's."""
+    found: dict[str, OidcProvider] = {}
+    configs = {node.name: node.symphony_config for node in cluster.nodes if isinstance(node.symphony_config, Seen)}
+    for name, config in configs.items():
+        oidc = config.value.oidc
+        if (issuer := oidc.issuer_url) is not None and oidc.issuer is not None and "@" not in urlsplit(issuer).netloc:
+            known = found.get(issuer) or OidcProvider(issuer, issuer.rstrip("/") + WELL_KNOWN, oidc.issuer.where, ())
+            found[issuer] = replace(known, nodes=(*known.nodes, name))
+    if not found:
+        return Missing.of(Reason.NOT_GIVEN, detail="OIDC issuer in symphony.config" if configs else "symphony.config")
+    providers = await asyncio.gather(*(discover(each, authority, seconds) for each in found.values()))
+    return Seen(tuple(providers), ", ".join(each.url for each in providers))
+
+
+async def discover(provider: OidcProvider, authority: Path | None, seconds: float) -> OidcProvider:
+    """Return the provider with its document, or with the reason why there is none."""
+    host = urlsplit(provider.url).hostname or ""
+    if _is_example(host):
+        return replace(provider, fetch=ProbeStep(failure=Missing.of(Reason.NOT_READ, host, "is an example name")))
+    deadline, began = Deadline.after(seconds), time.perf_counter()
+    try:
+        document = await run_in_thread(partial(_fetch, provider.url, authority, deadline), deadline)
+    except StepError as error:
+        return replace(provider, fetch=error.step)
+    except (OSError, ValueError, OverflowError, http.client.HTTPException) as error:
+        is_untrusted = isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in UNKNOWN_ISSUER
+        return replace(provider, fetch=_failure(error, urlsplit(provider.url).netloc), is_untrusted=is_untrusted)
+    return replace(
+        provider,
+        fetch=ProbeStep(time.perf_counter() - began),
+        reported_issuer=document.issuer[:300],
+        challenge_methods=document.code_challenge_methods_supported,
+        signing_algorithms=document.id_token_signing_alg_values_supported,
+        scopes=document.scopes_supported,
+    )
+
+
+def _is_example(host: str) -> bool:
+    """Tell whether a name is reserved for documentation, and this machine has no address of its own for it."""
+    if not f".{host.rstrip('.')}".endswith(_EXAMPLES):
+        return False
+    try:
+        lines = _HOSTS_FILE.read_text(encoding="utf-8", errors="replace").lower().splitlines()
+    except OSError:
+        return True
+    return not any(host in line.partition("#")[0].split() for line in lines)
+
+
+def _failure(error: Exception, where: str) -> ProbeStep:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        returned = f"a certificate that is not accepted: {error.verify_message.rstrip('.')}"
+    elif isinstance(error, ssl.SSLError):
+        returned = f"a TLS error: {(error.reason or 'handshake').replace('_', ' ').lower()}"
+    elif isinstance(error, http.client.HTTPException):
+        returned = "no valid HTTP response"
+    elif isinstance(error, TimeoutError):
+        return ProbeStep(failure=Missing.of(Reason.REQUEST_TIMED_OUT, where))
+    else:
+        missing = connection_failure(error, where)
+        # the name may resolve, and the firewall be open, only for the nodes and the browsers
+        return ProbeStep(failure=missing, is_fault=missing.reason is Reason.REFUSED)
+    return ProbeStep(failure=Missing.of(Reason.UNEXPECTED_RESPONSE, where, returned), is_fault=True)
+
+
+def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Document:
+    first = urlsplit(url)
+
+    def returned(what: str, *, is_fault: bool = True) -> StepError:
+        return StepError(Missing.of(Reason.UNEXPECTED_RESPONSE, first.netloc, what), is_fault=is_fault)
+
+    for _ in range(_MOST_REDIRECTS + 1):
+        status, location, body = _get(urlsplit(url), authority, deadline)
+        if status not in _REDIRECTS or not location:
+            break
+        url = urljoin(url, location)
+        if (target := urlsplit(url)).hostname != first.hostname or target.scheme not in {first.scheme, "https"}:
+            place = f"{target.scheme}://{target.hostname}"[:100]
+            raise returned(f"a redirect to {place}, which the doctor does not follow", is_fault=False)
+    else:
+        raise returned(f"more than {_MOST_REDIRECTS} redirects")
+    if status != HTTPStatus.OK:
+        raise returned(f"HTTP {status}", is_fault=status not in _ACCESS_STATUSES)
+    if len(body) > LARGEST_DOCUMENT:
+        too_large = Missing.of(Reason.TOO_LARGE, "the discovery document", f"more than {LARGEST_DOCUMENT // 1024} KiB")
+        raise StepError(too_large, is_fault=False)
+    try:
+        return msgspec.json.decode(body, type=_Document)
+    except NOT_JSON:
+        raise returned("a page that is not a discovery document") from None
+
+
+def _get(url: SplitResult, authority: Path | None, deadline: Deadline) -> tuple[int, str, bytes]:
+    """Return the status, the Location header and the start of the body."""
+    host, seconds = url.hostname or "", max(0.1, deadline.remaining)
+    if url.scheme == "https":
+        context = ssl.create_default_context()
+        # browsers and Go accept certificates that the strict mode of Python 3.13 rejects
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        if authority is not None:
+            context.load_verify_locations(authority)
+        connection: http.client.HTTPConnection = http.client.HTTPSConnection(
+            host, url.port or 443, timeout=seconds, context=context
+        )
+    else:
+        connection = http.client.HTTPConnection(host, url.port or 80, timeout=seconds)
+    with contextlib.closing(connection):
+        path = f"{url.path}?{url.query}" if url.query else url.path
+        connection.request("GET", path, headers={"Accept": "application/json", "User-Agent": "symphony-doctor"})
+        response = connection.getresponse()
+        return response.status, response.getheader("Location", ""), response.read(LARGEST_DOCUMENT + 1)
