@@ -6,7 +6,7 @@ from msgspec import Struct
 from symphony_doctor.api import ClientPath, Missing, PathSource, Protocol, Reason, Stage, State
 
 _OF_GATEWAY = frozenset({502, 503, 504})
-_OF_GATEKEEPER = frozenset({401, 403, 405, 407, 429})
+_OF_GATEKEEPER = frozenset({400, 401, 403, 405, 407, 429})
 _REDIRECTS = range(300, 400)
 _BAD_REQUEST, _FORBIDDEN = 400, 403
 
@@ -17,12 +17,14 @@ PORTS = {Protocol.HTTP: "UI", Protocol.WEBSOCKET: "WebSocket", Protocol.NATS: "c
 class Failure(Struct, frozen=True):
     """A fault of a load balancer: its ``symptom`` after the address, and the ``change`` as an imperative clause.
 
-    With ``is_unforwarded``, it accepts the connection and gets no response from a node.
+    With ``is_unforwarded``, it accepts the connection and gets no response from a node. With ``is_partial``,
+    clients with a special setting can connect.
     """
 
     symptom: str
     change: str
     is_unforwarded: bool = False
+    is_partial: bool = False
 
 
 def failure_of(path: ClientPath) -> Failure | Missing | None:
@@ -33,12 +35,20 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
         return Failure(f"leads to another cluster: {name}", forward)
     failure = path.failure
     if failure is None:
+        # a server that begins with TLS itself says that it requires it
+        if path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required:
+            symptom = "ends TLS itself, so ordinary NATS clients get no greeting"
+            return Failure(symptom, f"{forward} as plain TCP, and configure TLS in nats.config", is_partial=True)
         return None
-    if path.is_unreachable:
+    if path.is_unreachable or failure.state is State.NOT_ASKED:
         # a file may name a port that only another load balancer uses
         if failure.reason is Reason.REFUSED and path.source is PathSource.GIVEN:
             return Failure("refuses connections", "start it, and let it listen on this port")
         return failure
+    return _after_connecting(path, failure, forward)
+
+
+def _after_connecting(path: ClientPath, failure: Missing, forward: str) -> Failure | Missing:
     said = Missing(failure.state, failure.detail, "", failure.reason).why
     if path.stage is Stage.LOGIN:
         return Failure(f"greets, but the login fails: it {said}", f"{forward}, without changing the traffic")
@@ -77,7 +87,7 @@ def _by_status(path: ClientPath, status: int, forward: str) -> Failure | Missing
             "forward with HTTP/1.1, and pass on the headers Upgrade and Connection",
         )
     if status in _OF_GATEKEEPER or (status in _REDIRECTS and path.protocol is Protocol.HTTP):
-        return Missing(State.UNREADABLE, f"{path.url} returned HTTP {status}; it may require a login", path.url)
+        return Missing(State.UNREADABLE, f"{path.url} returned HTTP {status}; it may require a login or TLS", path.url)
     if path.source is PathSource.USUAL:
         why = f"{path.url} is not a WebSocket (HTTP {status}); use --url with the address of the WebSocket"
         return Missing(State.NOT_ASKED, why, path.url)

@@ -127,7 +127,8 @@ def lb_nats_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: three connections up to the NATS greeting and the TLS handshake, to --url nats://HOST:PORT or to a
     listener in the file of --load-balancer. Then one login, if the doctor has a user that the nodes accept. The
-    certificate must contain the public name, and the server must be a node of this cluster.
+    certificate must contain the public name, and the server must be a node of this cluster. A load balancer that ends
+    TLS itself is a warning.
 
     What else it could be: a firewall that accepts the connection and then drops it, only for the doctor's machine.
 
@@ -166,10 +167,14 @@ def _broken(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
     share = f" ({path.failures} of {path.attempts} connections)" if is_partial else ""
     direct = {node.name: _works(cluster, node, path.protocol) for node in cluster.nodes}
     working = [name for name, works in direct.items() if works]
-    failing = tuple(name for name, works in direct.items() if works is False) if failure.is_unforwarded else ()
+    passes_error = path.protocol is Protocol.HTTP and path.status is not None and not working
+    may_be_nodes = failure.is_unforwarded or passes_error
+    failing = tuple(name for name, works in direct.items() if works is False and may_be_nodes)
     actual = path.failure.why if path.failure is not None else failure.symptom
     evidence = [EvidenceEntry(SOURCE, f"stage {path.stage}", _EXPECTED[path.protocol], actual)]
     detail = _CONSEQUENCES[path.protocol] if not is_partial else "Some clients fail, and others connect."
+    if failure.is_partial:
+        detail = "Only clients with the option to begin with the TLS handshake can connect."
     if working and failure.is_unforwarded:
         detail += f" The {PORTS[path.protocol]} port works without the load balancer on {listing(working)}."
     # one cause breaks all protocols of a host in the same way
@@ -182,6 +187,7 @@ def _broken(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
         nodes=failing,
         evidence=tuple(evidence),
         remedies=(*_reload(cluster, path, failure), _by_hand(failure.change)),
+        severity=Severity.WARNING if failure.is_partial else None,
         is_independent=not has_other_cause,
     )
 

@@ -29,6 +29,9 @@ _SWITCHING: Final = 101
 _GATEWAY_ERRORS: Final = frozenset({502, 503, 504})
 _CLOSE, _PING, _PONG, _BINARY, _FINAL = 0x8, 0x9, 0xA, 0x2, 0x80
 _TWO_BYTES, _EIGHT_BYTES = 126, 127
+_WANTS_CERTIFICATE: Final = frozenset(
+    {"TLSV13_ALERT_CERTIFICATE_REQUIRED", "SSLV3_ALERT_BAD_CERTIFICATE", "TLSV1_ALERT_UNKNOWN_CA"}
+)
 _MOST_WORDS: Final = 200
 _MOST_FRAME: Final = 1024 * 1024
 
@@ -169,6 +172,8 @@ class Channel:
         if isinstance(error, ssl.SSLCertVerificationError):
             why = f"a certificate that is not accepted: {error.verify_message.rstrip('.')}"
             return Missing.of(Reason.UNEXPECTED_RESPONSE, where, why)
+        if isinstance(error, ssl.SSLError) and error.reason in _WANTS_CERTIFICATE:
+            return Missing.of(Reason.NOT_READ, where, "requires a client certificate; use --tlscert and --tlskey")
         if isinstance(error, ssl.SSLError):
             why = (error.reason or "handshake").replace("_", " ").lower()
             return Missing.of(Reason.UNEXPECTED_RESPONSE, where, f"a TLS error: {why}")

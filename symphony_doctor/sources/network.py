@@ -1,7 +1,7 @@
 """All that is asked over the network: each address once, at once as soon as it is known, within its own deadline.
 
 Nothing is put off until something else has answered that need not: hosts that drop all packets cost one deadline,
-however many they are and however many of their ports are asked.
+however many they are and however many of their ports are asked. Only the paths of clients come last.
 """
 
 from __future__ import annotations
@@ -20,10 +20,8 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources import http, ports
-from symphony_doctor.sources.client_paths import Walker
 from symphony_doctor.sources.deadline import Deadline, format_address
 from symphony_doctor.sources.discovery.container import AddressMap
-from symphony_doctor.sources.host.proxy_processes import served_here
 from symphony_doctor.sources.nats import info
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.finder import ServerFinder, brief
@@ -47,7 +45,6 @@ from symphony_doctor.sources.observation import (
     UiAnswers,
     WalkedPaths,
 )
-from symphony_doctor.sources.path_targets import find_targets
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.task_group import TaskGroup
@@ -126,6 +123,10 @@ class _Network:
         request = self._request
         if request.outline is None or not request.walks_paths:
             return
+        from symphony_doctor.sources.client_paths import Walker  # noqa: PLC0415 - not for --offline: start-up time
+        from symphony_doctor.sources.host.proxy_processes import served_here  # noqa: PLC0415
+        from symphony_doctor.sources.path_targets import find_targets  # noqa: PLC0415
+
         cluster = request.outline([*self._files, *self.found])
         balancers = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
         targets = find_targets(cluster, request.urls, self._outside, served_here(balancers))

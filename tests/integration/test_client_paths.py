@@ -11,9 +11,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trustme
 
+from symphony_doctor.lab.certificates import authority_of
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
+from symphony_doctor.sources.collect import public_address, server_address
+from symphony_doctor.sources.nats.credentials import Tls, creds_file
+from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.diagnose import new_secrets
+from symphony_doctor.workflows.gather import cluster_of, gather
 
 from .conftest import Doctor
 from .program import doctor
@@ -153,6 +160,36 @@ def test_lb005_fault_certificates(lab: Lab, nginx: Proxy) -> None:
         assert titles(lab, "--url", nginx.url) == []
 
 
+def test_lb005_fault_an_incomplete_chain(lab: Lab, nginx: Proxy) -> None:
+    """The file of nginx lacks the intermediate certificate. The finding ends when it is appended."""
+    issued = authority_of(lab.root).create_child_ca().issue_cert("localhost")
+    issued.private_key_pem.write_to_path(nginx.folder / "front.pem")
+    incomplete = f"LB005 The certificate chain of {nginx.url}/api/v1/ready is probably incomplete"
+    for certificate, expected in zip(issued.cert_chain_pems, ([incomplete], []), strict=True):
+        certificate.write_to_path(nginx.folder / "front.pem", append=True)
+        with nginx.running():
+            assert titles(lab, "--url", nginx.url) == expected
+
+
+def test_the_doctor_logs_in_only_over_a_verified_connection(lab: Lab, nginx: Proxy) -> None:
+    def last_stages() -> dict[str, str]:
+        request = Request(
+            servers=tuple(server_address(node.client_url) for node in lab.nodes),
+            credentials=creds_file(lab.system_credentials),
+            tls=Tls(lab.authority),
+            urls=(public_address(nginx.url), public_address(nginx.nats_url)),
+            seconds=60,
+        )
+        with nginx.running():
+            paths = cluster_of(asyncio.run(gather(request, new_secrets()))).client_paths.get()
+        return {each.protocol: each.stage for each in paths if each.is_public and each.failure is None}
+
+    assert last_stages() == {"HTTP": "proxy", "WebSocket": "login", "NATS": "login"}
+    stranger = trustme.CA().issue_cert("localhost")
+    stranger.private_key_and_cert_chain_pem.write_to_path(nginx.folder / "front.pem")
+    assert last_stages() == {"HTTP": "proxy", "WebSocket": "greeting", "NATS": "login"}
+
+
 def test_lb005_near_miss_a_login_page_and_an_unknown_ca(lab: Lab, nginx: Proxy, closed_port: int) -> None:
     """Neither proves that users cannot connect. The redirect to another host is not followed."""
     with socket.create_server(("127.0.0.1", 0)) as elsewhere:
@@ -204,6 +241,19 @@ def test_lb007_fault_one_of_three_connections(lab: Lab, tmp_path: Path, closed_p
         assert title.endswith("closes without a NATS greeting (1 of 3 connections)")
     with proxy.running():
         assert titles(lab, "--url", proxy.nats_url) == []
+
+
+def test_lb007_fault_the_proxy_ends_tls(start: Callable[..., Lab], lab: Lab, nginx: Proxy) -> None:
+    """nginx waits for a handshake on the NATS port of a server without TLS. Without `ssl` clients connect."""
+    plain = start(nodes=1)
+    passed = to_port(lab, plain.nodes[0].client_port, "client")
+    pem = nginx.folder / "front.pem"
+    ending = replacing(f":{nginx.nats};", f":{nginx.nats} ssl; ssl_certificate {pem}; ssl_certificate_key {pem};")
+    with nginx.running(lambda text: ending(passed(text))):
+        (title,) = titles(plain, "--url", nginx.nats_url)
+    assert "ends TLS itself" in title
+    with nginx.running(passed):
+        assert titles(plain, "--url", nginx.nats_url) == []
 
 
 def test_lb007_fault_another_cluster(lab: Lab, tmp_path: Path) -> None:
