@@ -14,6 +14,7 @@ import sys
 
 from benchmarks import (
     bundle,
+    client_paths,
     diagnosis,
     files,
     first_run,
@@ -37,6 +38,7 @@ def whole() -> None:
     """Run each at the size that its goals are for."""
     limits.main()
     diagnosis.main(diagnosis.ROUNDS)
+    client_paths.main(client_paths.ROUNDS)
     files.main(files.ROUNDS, files.ACCOUNTS, files.STREAMS)
     files.main(files.ROUNDS, *LARGEST)
     bundle.main(bundle.ROUNDS, bundle.ACCOUNTS, bundle.STREAMS)
@@ -56,6 +58,7 @@ def small() -> None:
     """Run each once on next to nothing, except those that start containers."""
     limits.main(is_judged=False)
     diagnosis.main(1)
+    client_paths.main(1)
     files.main(1, 32, 2)
     bundle.main(1, 10, 20)
     live.main(1, 4, 1)
