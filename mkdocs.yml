@@ -41,6 +41,7 @@ nav:
       - Nodes in Docker and Kubernetes: containers.md
       - TLS: tls.md
       - Symphony itself: symphony.md
+      - The way that clients go: client-paths.md
       - Load balancer files: load-balancers.md
   - Repair and maintain:
       - Repairs: repairs.md
