@@ -82,6 +82,19 @@ class Reason(StrEnum):
     NOT_ALLOWED = "request not allowed", State.DENIED, "{where}: the credentials do not allow this request"
     """The user may send other requests to the system account."""
 
+    NOT_ACCEPTED = "credentials not accepted", State.DENIED, "no server accepts the credentials in {name}"
+    """The name is that of the credentials."""
+
+    ACCOUNT_LIMIT = "limit of the account", State.DENIED, "the account does not allow it: {detail}"
+    """The detail is the server's message about the limit."""
+
+    NO_ORDINARY_USER = (
+        "no ordinary user",
+        State.DENIED,
+        "no user of an ordinary account. Use --creds FILE with an API key (`cirata nats credentials`), or run on a "
+        "node as a user who can read symphony.config",
+    )
+
     NOT_SYSTEM_ACCOUNT = (
         "not the system account",
         State.DENIED,
