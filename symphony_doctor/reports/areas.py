@@ -87,7 +87,8 @@ def _as_tried(area: Area, results: list[CheckResult]) -> Area:
     if area.state is State.SKIPPED and not works and is_offline:
         return area
     if not works:
-        done = "file is correct; " if area.state is State.PASSED else ""
+        has_file = any(result.code == "LB001" and result.status is Status.PASSED for result in results)
+        done = "file is correct; " if has_file and area.state is State.PASSED else ""
         return Area(area.name, State.SKIPPED, f"{done}not tried: {main_reason(unknown or left[:1])}")
     text = f"{listing(works)} {'works' if len(works) == 1 else 'work'}; "
     if unknown or area.state is State.SKIPPED:
