@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec import Struct
 from symphony_doctor.api import (
     Because,
@@ -13,6 +15,7 @@ from symphony_doctor.api import (
     Kind,
     Missing,
     Reason,
+    Remedy,
     Same,
     SettingChange,
     Severity,
@@ -64,7 +67,7 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
             EvidenceEntry(node, _where(config, "rbac.admin_group"), "an administrator group or subject", "none")
             for node, config in found.items()
         ),
-        remedies=(edit(_FILE, found, change, setting=SettingChange("rbac.admin_group")),),
+        remedies=(_edit(cluster, found, change, SettingChange("rbac.admin_group")),),
         decision="Decide which users are administrators",
     )
 
@@ -150,8 +153,16 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=Subject("setting", f"{_FILE}/{doubt.key}"),
             nodes=tuple(nodes),
             evidence=tuple(_entry(node, configs[node], doubt) for node in nodes),
-            remedies=(edit(_FILE, nodes, doubt.change, setting=setting),),
+            remedies=(_edit(cluster, nodes, doubt.change, setting),),
         )
+
+
+def _edit(cluster: Cluster, nodes: Iterable[str], change: str, setting: SettingChange) -> Remedy:
+    """Edit the file. It must stay equal on all nodes, also on those whose files were not read."""
+    unread = [node.name for node in cluster.nodes if isinstance(node.symphony_config, Missing)]
+    return edit(
+        _FILE, nodes, f"{change}. Make the same change on {listing(unread)}" if unread else change, setting=setting
+    )
 
 
 def _doubts(config: SymphonyConfig) -> Iterator[_Doubt]:

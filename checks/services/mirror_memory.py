@@ -29,7 +29,7 @@ _SUGGESTED = 256 * 2**20
     name="no-memory-for-mirrors",
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG, Kind.JETSTREAM),
-    explained_by=(*IDENTITY, Because("CF001", Same.NODES), Because("CF002", Same.NODES), Because("CF006", Same.NODES)),
+    explained_by=(*IDENTITY, Because("CF001", Same.NODES), Because("CF006", Same.NODES)),
 )
 def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
     """JetStream has no memory store, so Symphony cannot keep the mirrors of its users there.
