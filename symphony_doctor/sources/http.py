@@ -7,6 +7,7 @@ request has the deadline of its node.
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 from collections.abc import Callable
 
@@ -16,6 +17,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.services import Ui, UiAnswer
 from symphony_doctor.sources.advertised import KnownGreeting, greet_advertised
 from symphony_doctor.sources.deadline import Deadline, connection_failure, describe_connection_error, run_in_thread
+from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.observation import Address
 
 ENDPOINTS = ("/api/v1/ping", "/api/v1/health", "/api/v1/ready")
@@ -28,11 +30,16 @@ Fingerprint = Callable[[str], str]
 
 
 async def ask(
-    address: Address, fingerprint: Fingerprint, deadline: Deadline, known: KnownGreeting = lambda _: None
+    address: Address,
+    fingerprint: Fingerprint,
+    deadline: Deadline,
+    known: KnownGreeting = lambda _: None,
+    *,
+    connect_seconds: float = math.inf,
 ) -> Evidence[Ui]:
     """Ask one UI port. A port that refuses is seen; a host that is not reached is missing evidence."""
     try:
-        async with asyncio.timeout(deadline.remaining):
+        async with asyncio.timeout(min(deadline.remaining, connect_seconds)):
             _, writer = await asyncio.open_connection(address.host, address.port)
         writer.transport.abort()
     except TimeoutError:
@@ -58,6 +65,16 @@ async def ask(
     )
     ui = Ui(address.text, refused=False, answers=answers, version=version, advertised=tuple(advertised))
     return Seen(ui, address.text)
+
+
+async def ask_peer(
+    address: Address, fingerprint: Fingerprint, deadline: Deadline, known: KnownGreeting
+) -> Seen[Ui] | None:
+    """Ask a port that is only probably a peer's UI port. Return nothing unless a healthy instance responds."""
+    found = await ask(address, fingerprint, deadline, known, connect_seconds=brief(deadline.seconds))
+    if isinstance(found, Seen) and found.value.version and all(each.ok for each in found.value.answers):
+        return found
+    return None
 
 
 async def fetch(
