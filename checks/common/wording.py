@@ -92,6 +92,7 @@ STORE_FAILS = (
     Because("SV006", Same.NODES, kind="node"),
     Because("SV007", Same.NODES),
     Because("SV009", Same.NODES),
+    Because("SY005", Same.NODES),
 )
 """A store that the server of a node cannot use, or not in time."""
 
