@@ -13,7 +13,7 @@ from symphony_doctor.model.server import Greeting
 
 
 class Protocol(StrEnum):
-    """What a client speaks at an address."""
+    """The protocol of a client at an address."""
 
     HTTP = "HTTP"
     WEBSOCKET = "WebSocket"
