@@ -22,6 +22,7 @@ from benchmarks import (
     large,
     limits,
     live,
+    probing,
     publishing,
     scaling,
     transports,
@@ -50,6 +51,7 @@ def whole() -> None:
     asyncio.run(joining.main(joining.ACCOUNTS, joining.STREAMS))
     asyncio.run(scaling.main(scaling.ROUNDS, scaling.STREAMS))
     verifying.main(verifying.ROUNDS, verifying.MEGABYTES, verifying.MESSAGE)
+    asyncio.run(probing.main(probing.ROUNDS))
     first_run.main(first_run.ROUNDS)
     transports.main()
 
@@ -68,6 +70,7 @@ def small() -> None:
     asyncio.run(joining.main(2, 1))
     asyncio.run(scaling.main(1, 5))
     verifying.main(1, 6, verifying.MESSAGE)
+    asyncio.run(probing.main(1))
 
 
 if __name__ == "__main__":

@@ -46,7 +46,7 @@ class Walker:
     def __init__(self, cluster: Cluster, tls: Tls, user: Credentials | None, seconds: float) -> None:
         self._cluster = cluster
         self._tls = tls
-        self._user = user if user is not None and _is_valid_everywhere(user) else None
+        self._user = user if user is not None and is_valid_everywhere(user) else None
         self._seconds = seconds
         self._greetings = {
             node.client_url: node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen)
@@ -187,22 +187,26 @@ class Walker:
 
     @cached_property
     def _verifying(self) -> ssl.SSLContext:
-        """Trust the CAs of the system as well as those of the nodes: a public address may have either."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        folder = ssl.get_default_verify_paths().capath
-        # OpenSSL reads from a folder only the CA that it needs; the file with all of them takes a tenth of a second
-        if folder and "SSL_CERT_FILE" not in os.environ and _has_hashed_names(folder):
-            context.load_verify_locations(capath=folder)
-        else:
-            context.load_default_certs()
-        for file in filter(None, (self._tls.authority, *self._tls.of_nodes)):
-            with contextlib.suppress(OSError, ValueError):
-                context.load_verify_locations(file)
-        if self._tls.certificate is not None:
-            with contextlib.suppress(OSError, ValueError):
-                context.load_cert_chain(self._tls.certificate, self._tls.key, password="")
-        return context
+        return public_context(self._tls)
+
+
+def public_context(tls: Tls) -> ssl.SSLContext:
+    """Trust the CAs of the system as well as those of the nodes: a public address may have either."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    folder = ssl.get_default_verify_paths().capath
+    # OpenSSL reads from a folder only the CA that it needs; the file with all of them takes a tenth of a second
+    if folder and "SSL_CERT_FILE" not in os.environ and _has_hashed_names(folder):
+        context.load_verify_locations(capath=folder)
+    else:
+        context.load_default_certs()
+    for file in filter(None, (tls.authority, *tls.of_nodes)):
+        with contextlib.suppress(OSError, ValueError):
+            context.load_verify_locations(file)
+    if tls.certificate is not None:
+        with contextlib.suppress(OSError, ValueError):
+            context.load_cert_chain(tls.certificate, tls.key, password="")
+    return context
 
 
 def _has_hashed_names(folder: str) -> bool:
@@ -229,7 +233,7 @@ def _has_failed(path: ClientPath) -> bool:
     return path.failure is not None or path.is_foreign
 
 
-def _is_valid_everywhere(user: Credentials) -> bool:
+def is_valid_everywhere(user: Credentials) -> bool:
     """Tell whether a user has a JWT that no server refuses for its address or its kind of connection."""
     if not (signer := sign_in(user)):
         return False
