@@ -28,6 +28,7 @@ from symphony_doctor.sources.nats.finder import ServerFinder, brief
 from symphony_doctor.sources.nats.greetings import Greetings, unreachable_address
 from symphony_doctor.sources.nats.own_users import LIFETIME, Signers
 from symphony_doctor.sources.node_addresses import (
+    DEFAULT_UI_PORT,
     client_addresses,
     default_addresses,
     given_first,
@@ -112,6 +113,8 @@ class _Network:
         for address in given_first(self._request.uis, ui_addresses(files, self._outside)):
             if address.directory is not None or address.client is not None:
                 self._tasks.begin(("ui", address), self._ui(address))
+        if self._lacks_nodes:
+            self._tasks.begin("UI ports of peers", self._find_peer_uis())
         for port in (
             *ports.websockets_of_files(files, hosts, self._outside),
             *ports.interfaces(files, hosts, self._outside),
@@ -225,6 +228,27 @@ class _Network:
         what = f"reading the health from {address.text}"
         ui = await self._do("UI ports", what, self._request.seconds, asking, _itself)
         self.found.append(UiAnswers(address.directory or "", ui, address.client or ""))
+
+    async def _find_peer_uis(self) -> None:
+        """Ask the UI ports of nodes without files. Hosts with equal client ports probably have equal UI ports too."""
+        own = {
+            config.value.client.port: each.symphony_config.value.ui_port or DEFAULT_UI_PORT
+            for each in self._files
+            if isinstance(config := each.nats_config, Seen) and config.value.client is not None
+            if isinstance(each.symphony_config, Seen)
+        }
+        given = {each.client for each in self._request.uis}
+        async for greeted, _ in self._finder.servers():
+            host, port = route_address(greeted.address) or ("", 0)
+            if greeted.is_found and port in own and host not in LOOPBACK_HOSTS and greeted.address not in given:
+                address = Address(host, own[port], client=greeted.address)
+                self._tasks.begin(("ui", address), self._peer_ui(address))
+
+    async def _peer_ui(self, address: Address) -> None:
+        asking = partial(http.ask_peer, address, self._reading.fingerprint, self._deadline(), self._known_greeting)
+        what = f"reading the version from {address.text}"
+        ui = await self._do("UI ports", what, self._request.seconds, asking, lambda _: None)
+        self.found += [UiAnswers("", ui, address.client or "")] if ui is not None else []
 
     async def _servers(self, signers: Signers) -> None:
         request = self._request
