@@ -91,8 +91,7 @@ class Reason(StrEnum):
     NO_ORDINARY_USER = (
         "no ordinary user",
         State.DENIED,
-        "no user of an ordinary account. Use --creds FILE with an API key (`cirata nats credentials`), or run on a "
-        "node as a user who can read symphony.config",
+        "no user of an ordinary account. Run as root on a node, or use --creds with `cirata nats credentials`",
     )
 
     NOT_SYSTEM_ACCOUNT = (
