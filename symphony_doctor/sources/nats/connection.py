@@ -247,7 +247,8 @@ def _unverified(error: ssl.SSLCertVerificationError, credentials: Credentials) -
     why = f"the certificate is not trusted: {text}"
     if error.verify_code in _NO_ISSUER:
         authority = credentials.tls.authority
-        return f"{why}; " + (f"{authority} did not sign it" if authority else "use --tlsca FILE for its CA certificate")
+        cause = f"{authority} did not sign it, or its intermediate certificate is missing"
+        return f"{why}; " + (cause if authority else "use --tlsca FILE for its CA certificate")
     return why
 
 
