@@ -166,7 +166,8 @@ class _Page:
 
     def _end(self, line: list[Span], used: int, end: str) -> None:
         if end:
-            line.append((" " * max(2, self._width - used - cell_len(end)), ""))
+            gap = 1 if line and line[-1][0].endswith(" ") else 2
+            line.append((" " * max(gap, self._width - used - cell_len(end)), ""))
             line.append((end, "dim"))
         self._lines.append(tuple(line))
 
