@@ -21,7 +21,6 @@ from symphony_doctor.api import (
     Same,
     Seen,
     Severity,
-    State,
     Subject,
     check,
     plural,
@@ -30,7 +29,8 @@ from symphony_doctor.api import (
 from ..common.wording import listing
 
 _DIAGNOSE = Remedy("Find the cause", (Doctor("run"),))
-_NO_CLIENT = Missing(State.UNREACHABLE, "no login succeeded")
+_NO_CLIENT = Missing.of(Reason.NO_CONNECTION, detail="no login succeeded")
+_NO_PAIRS = Missing.of(Reason.NO_CONNECTION, detail="not all nodes were found; use --server for each node")
 
 
 @check("PR001", name="probe-login", severity=Severity.ERROR, needs=(Kind.PROBE,), transient=True)
@@ -93,10 +93,8 @@ def probe_messages(cluster: Cluster) -> Iterator[Finding | Gap]:
     steps = [(one, clients[name], step) for one in clients.values() for name, step in one.messages]
     yield from _unknown(results, ((one, step) for one, _, step in steps))
     greetings = [node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen)]
-    if cluster.size == 1 and any(each.cluster for each in greetings):
-        yield Gap(
-            None, Missing(State.UNREACHABLE, "only one node of the cluster was found; use --server for each node")
-        )
+    if not cluster.nodes or (cluster.size == 1 and any(each.cluster for each in greetings)):
+        yield Gap(None, _NO_PAIRS)
     failed = [each for each in steps if each[2].is_fault]
     # a public address fails with the node that it leads to
     failed = [each for each in failed if not (each[0].is_public or each[1].is_public)] or failed

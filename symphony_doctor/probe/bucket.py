@@ -16,7 +16,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import BUCKET_PREFIX, NOT_TRIED, ProbeBucket, ProbeStep, is_probe_stream
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError, timed
 from symphony_doctor.sources.deadline import Deadline
@@ -80,9 +80,9 @@ class _RefusedError(StepError):
     def __init__(self, code: int, text: str, *, is_limit: bool) -> None:
         why = f"{text[:200]} ({code})" if code else text
         if is_limit:
-            super().__init__(Missing(State.DENIED, f"the account does not allow it: {why}"), is_fault=False)
+            super().__init__(Missing.of(Reason.ACCOUNT_LIMIT, detail=why), is_fault=False)
         else:
-            super().__init__(Missing(State.UNREACHABLE, why), is_fault=True)
+            super().__init__(_returned(f"an error: {why}"), is_fault=True)
         self.code = code
 
 
@@ -135,7 +135,7 @@ class Bucket:
                 self._creation = asyncio.create_task(self._create(client, config))
                 await asyncio.shield(self._creation)
                 failure = self.result.create.failure
-                if failure is None or failure.state is not State.DENIED or not deadline.remaining:
+                if failure is None or failure.reason is not Reason.ACCOUNT_LIMIT or not deadline.remaining:
                     return
                 # another probe may hold the last stream that the account allows, or have released it just now
                 was_shared, is_shared = is_shared, await self._sweep(client)
@@ -150,7 +150,7 @@ class Bucket:
 
         async def put() -> None:
             if not (await self._call(client, f"$KV.{self._name}.{key}", self._value(key))).seq:
-                raise StepError(Missing(State.UNREADABLE, "the response is not an acknowledgement"), is_fault=True)
+                raise StepError(_returned("no acknowledgement"), is_fault=True)
 
         return await timed(put())
 
@@ -161,8 +161,8 @@ class Bucket:
             subject, value = f"{_API}DIRECT.GET.{self._stream}.$KV.{self._name}.{key}", self._value(key)
             reply = await client.request(subject, is_final=lambda each: each.data == value)
             if reply.data != value:
-                why = "no replica responds" if reply.status == NO_RESPONDERS else "the written value is not returned"
-                raise StepError(Missing(State.UNREADABLE, why), is_fault=True)
+                why = "an error: no responders" if reply.status == NO_RESPONDERS else "another value, or none"
+                raise StepError(_returned(why), is_fault=True)
 
         return await timed(get())
 
@@ -280,11 +280,14 @@ async def _is_answered(client: Client, subject: str) -> bool:
         return False
 
 
+def _returned(what: str) -> Missing:
+    return Missing.of(Reason.UNEXPECTED_RESPONSE, "JetStream", what)
+
+
 def _decode(reply: Message) -> _Response:
     if reply.status == NO_RESPONDERS:
-        return _Response(_Error(0, "JetStream does not respond (no responders)"))
+        return _Response(_Error(0, "no responders"))
     try:
         return msgspec.json.decode(reply.data, type=_Response)
     except NOT_JSON:
-        unexpected = Missing.of(Reason.UNEXPECTED_RESPONSE, "JetStream", "an unexpected response")
-        raise StepError(unexpected, is_fault=True) from None
+        raise StepError(_returned("an unexpected response"), is_fault=True) from None

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import ProbeStep
 from symphony_doctor.sources.channel import Channel
 from symphony_doctor.sources.deadline import Deadline
@@ -120,7 +120,7 @@ class Client:
                     await asyncio.sleep(min(pause, deadline.remaining))
                     pause *= 2
         if last is None:
-            raise StepError(self._timeout("no response"), is_fault=True)
+            raise StepError(self._timeout("without a response"), is_fault=True)
         return last
 
     async def deliver(self, receiver: Client) -> float:
@@ -141,10 +141,10 @@ class Client:
                 if message is not None and message.data in sent:
                     return time.perf_counter() - sent[message.data]
                 pause *= 2
-        raise StepError(self._timeout("no message arrived"), is_fault=True)
+        raise StepError(self._timeout("without a message"), is_fault=True)
 
     def _timeout(self, what: str) -> Missing:
-        return Missing(State.TIMED_OUT, f"{what} within {self.seconds:g} s")
+        return Missing.of(Reason.TIMED_OUT, detail=f"after {self.seconds:g} s {what}")
 
     @contextlib.contextmanager
     def _inbox(self) -> Iterator[tuple[str, asyncio.Queue[Message | None]]]:

@@ -6,26 +6,30 @@ import asyncio
 import contextlib
 import ssl
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import route_address
-from symphony_doctor.model.client_path import Endpoint, Protocol, Stage
+from symphony_doctor.model.client_path import Endpoint, PathSource, Protocol, Stage
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.probe import ProbeClient, ProbeStep
+from symphony_doctor.model.server import Greeting
 from symphony_doctor.probe.client import Client, StepError, is_limit_of_user
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.sources.channel import Channel, PathError
+from symphony_doctor.sources.client_paths import is_valid_everywhere, public_context
 from symphony_doctor.sources.deadline import Deadline, format_address
+from symphony_doctor.sources.discovery.container import AddressMap
+from symphony_doctor.sources.host.proxy_processes import served_here
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.observation import Address
+from symphony_doctor.sources.path_targets import Target, find_targets
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
 UNKNOWN_ISSUER: Final = frozenset({2, 18, 19, 20, 21})
@@ -34,43 +38,43 @@ _WRONG_NAME: Final = frozenset({62, 64})
 _MOST_ADVERTISED: Final = 64
 
 
-class PublicAddress(Struct, frozen=True):
-    """A NATS or WebSocket address of the cluster. ``origin`` is that of the page whose browser connects to it."""
-
-    endpoint: Endpoint
-    origin: str = ""
-    is_guessed: bool = False
-    """only the web address was given, and the proxy may have the WebSocket at another path"""
-
-
-def public_addresses(urls: Iterable[Endpoint]) -> list[PublicAddress]:
-    """Return the addresses at which clients log in. A web address leads to its WebSocket, unless one was given."""
-    given = list(urls)
-    pages = [each for each in given if each.protocol is Protocol.HTTP]
-    origin = pages[0].origin if pages else ""
-    found = [PublicAddress(each, origin) for each in given if each.protocol is not Protocol.HTTP]
-    if not any(each.protocol is Protocol.WEBSOCKET for each in given):
-        found += (PublicAddress(each.usual_websocket, each.origin, is_guessed=True) for each in pages)
-    return found
+def public_addresses(cluster: Cluster, urls: Sequence[Endpoint]) -> list[Target]:
+    """Return the public NATS and WebSocket addresses that a diagnosis tries."""
+    balancers = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
+    return [
+        each
+        for each in find_targets(cluster, urls, AddressMap(), served_here(balancers))
+        if each.source not in {PathSource.NODE, PathSource.ADVERTISED} and each.endpoint.protocol is not Protocol.HTTP
+    ]
 
 
-async def further_servers(cluster: Cluster, tls: Tls, seconds: float) -> list[Address]:
+async def further_servers(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, seconds: float) -> list[Address]:
     """Return an address of each server that the greetings advertise and the diagnosis has not found.
 
     An API key cannot ask for the other servers.
     """
     if any(isinstance(each, Seen) for node in cluster.nodes for each in (node.routes, node.nats_config)):
         return []
-    places = [found for each in _advertised(cluster) if (found := route_address(each)) is not None]
-    own, deadline = (tls.certificate, tls.key) if tls.certificate else None, Deadline.after(brief(seconds))
-    answers = await asyncio.gather(*(greet(*each, deadline, own) for each in places[:_MOST_ADVERTISED]))
+
+    async def greetings(addresses: Sequence[Address], within: float) -> dict[Address, Greeting]:
+        own, deadline = (tls.certificate, tls.key) if tls.certificate else None, Deadline.after(within)
+        answers = await asyncio.gather(*(greet(each.host, each.port, deadline, own) for each in addresses))
+        found = zip(addresses, (each.greeting for each in answers), strict=True)
+        return {address: each.value for address, each in found if isinstance(each, Seen)}
+
+    first = [node.greeting.value for node in cluster.nodes if isinstance(node.greeting, Seen)]
+    if not cluster.nodes:
+        public = await greetings(
+            [Address(each.host, each.port) for each in urls if each.protocol is Protocol.NATS], seconds
+        )
+        first = list(public.values())
+    advertised = {url for each in first for url in each.connect_urls} - {node.client_url for node in cluster.nodes}
+    places = [Address(*place) for each in sorted(advertised) if (place := route_address(each)) is not None]
+    others = await greetings(places[:_MOST_ADVERTISED], brief(seconds))
     known = {server for node in cluster.nodes for server in _server_ids(node)}
-    found_servers = {
-        each.greeting.value.server_id: Address(*place)
-        for place, each in zip(places, answers, strict=False)
-        if isinstance(each.greeting, Seen) and each.greeting.value.cluster == cluster.name
-    }
-    return [address for server, address in found_servers.items() if server not in known]
+    names = {each.cluster for each in first}
+    by_server = {each.server_id: address for address, each in others.items() if each.cluster in names}
+    return [address for server, address in by_server.items() if server not in known]
 
 
 def _advertised(cluster: Cluster) -> list[str]:
@@ -115,30 +119,42 @@ class Logins:
                     break
             else:
                 return await self._log_in(ProbeClient(node.name, node=node.name), channel, seconds)
-        unknown = ProbeStep(failure=Missing(State.UNREACHABLE, "its client address is unknown; use --server"))
+        unknown = ProbeStep(
+            failure=Missing.of(Reason.NO_CONNECTION, detail="its client address is unknown; use --server")
+        )
         step = next(iter(failures), unknown)
         if node.is_down:
             down = Missing.of(Reason.SERVER_DOWN, detail=node.running.get().how)
             step = ProbeStep(failure=step.failure if failures and node.client_url else down, is_fault=True)
         return ProbeClient(node.name, login=step), None
 
-    async def to_public(self, address: PublicAddress) -> tuple[ProbeClient, Client | None]:
+    async def to_public(self, target: Target) -> tuple[ProbeClient, Client | None]:
         """Log in at a public address, which can lead to any node."""
-        result = ProbeClient(address.endpoint.url, is_public=True)
-        # a client has none of the nodes' certificates
-        context = replace(self._tls, of_nodes=()) if address.endpoint.protocol is Protocol.WEBSOCKET else self._tls
-        channel, began = Channel(address.endpoint, context.context(), address.origin), time.perf_counter()
+        result = ProbeClient(target.endpoint.url, is_public=True)
+        if target.obstacle is not None:
+            return replace(result, login=ProbeStep(failure=target.obstacle)), None
+        origin = target.page.origin if target.page is not None else None
+        channel = Channel(target.endpoint, public_context(self._tls), origin, target.address)
         self._stack.callback(channel.close)
+        began = time.perf_counter()
         try:
             await channel.open(Deadline.after(self._seconds))
         except PathError as error:
             step = _failure(error, is_public=True)
-            if address.is_guessed and error.stage is Stage.UPGRADE:
-                why = f"{error.missing.why}. If the WebSocket has another address, add it with --url"
-                step = ProbeStep(failure=Missing(State.UNREADABLE, why))
+            if target.source is PathSource.USUAL and error.stage is Stage.UPGRADE:
+                why = f"{error.missing.detail}. If the WebSocket has another address, add it with --url"
+                step = ProbeStep(failure=replace(error.missing, detail=why))
             return replace(result, login=step), None
         reached = self._nodes.get(channel.info.server_id, "") if channel.info is not None else ""
-        return await self._log_in(replace(result, node=reached), channel, time.perf_counter() - began)
+        if not reached and target.source is PathSource.PROXY_FILE:
+            # nobody gave this address, so it gets credentials only if it leads to a node
+            foreign = Missing.of(Reason.WRONG_KIND, result.name, "not known to lead to a node")
+            return replace(result, login=ProbeStep(failure=foreign)), None
+        result, client = await self._log_in(replace(result, node=reached), channel, time.perf_counter() - began)
+        failure = result.login.failure
+        if failure and failure.reason is Reason.CREDENTIALS_REFUSED and not is_valid_everywhere(self._user):
+            return replace(result, login=ProbeStep(failure=failure)), None
+        return result, client
 
     async def _open_node(self, node: Node, address: str, deadline: Deadline) -> tuple[Channel, float]:
         """Return a connection that the node has greeted, and the seconds until then. Raises ``StepError``."""

@@ -9,11 +9,12 @@ from functools import partial
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import NOT_TRIED, ProbeClient, ProbeStep
 from symphony_doctor.probe.bucket import Bucket
 from symphony_doctor.probe.client import Client, StepError
-from symphony_doctor.probe.login import Logins, PublicAddress
+from symphony_doctor.probe.login import Logins
+from symphony_doctor.sources.path_targets import Target
 from symphony_doctor.sources.progress import ProgressControl
 
 _NEXT_LOGIN, _NEXT_STEP = 0.5, 0.02
@@ -22,9 +23,7 @@ _NEXT_LOGIN, _NEXT_STEP = 0.5, 0.02
 class Prober:
     """One probe of a cluster. Without a ``bucket``, it writes nothing."""
 
-    def __init__(
-        self, cluster: Cluster, addresses: Sequence[PublicAddress], logins: Logins, bucket: Bucket | None
-    ) -> None:
+    def __init__(self, cluster: Cluster, addresses: Sequence[Target], logins: Logins, bucket: Bucket | None) -> None:
         self._bucket = bucket
         self._results = [ProbeClient(node.name) for node in cluster.nodes]
         self._results += (ProbeClient(each.endpoint.url, is_public=True) for each in addresses)
@@ -123,6 +122,6 @@ def with_rejected_user(clients: Sequence[ProbeClient]) -> tuple[ProbeClient, ...
     def login(step: ProbeStep) -> ProbeStep:
         if step.failure is None or step.failure.reason is not Reason.CREDENTIALS_REFUSED:
             return step
-        return ProbeStep(failure=Missing(State.DENIED, f"no server accepts the credentials in {step.failure.name}"))
+        return ProbeStep(failure=Missing.of(Reason.NOT_ACCEPTED, name=step.failure.name))
 
     return tuple(replace(each, login=login(each.login)) for each in clients)

@@ -213,7 +213,10 @@ def _probe_verdict(report: Report, probe: ProbeResults, severity: Severity | Non
     place = passed_words(probe)
     if report.is_unproven or report.is_interrupted or report.problems or report.results_of(Status.CRASHED):
         text = f"No failure {place}, but the probe is incomplete" if place else "The probe is incomplete"
-        return Verdict(f"{text}{muted_words(report)}", severity, proven=False)
+        # the lines below the matrix have the reasons of steps, but not that of nodes that were not found
+        lacking = [gap.missing.why for each in report.results for gap in each.gaps if gap.node is None]
+        why = f": {one_line(lacking[0])}" if lacking and place and len(report.nodes) < 2 else ""  # noqa: PLR2004
+        return Verdict(f"{text}{muted_words(report)}{why}", severity, proven=False)
     return Verdict(f"Probe passed {place}".rstrip() + muted_words(report), severity, proven=True)
 
 

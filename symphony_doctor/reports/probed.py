@@ -21,7 +21,7 @@ def matrix(results: ProbeResults) -> list[list[str]]:
     """Return the headers, then a row for each client. Times are in milliseconds."""
     nodes = [each for each in results.clients if not each.is_public]
     columns = [[each] for each in nodes] if len(nodes) <= _MOST_COLUMNS else [nodes]
-    titles = [f"to {at}" for at in range(1, len(nodes) + 1)] if len(nodes) <= _MOST_COLUMNS else ["to all"]
+    titles = [f"to {at}" for at in range(1, len(nodes) + 1)] if len(nodes) <= _MOST_COLUMNS else ["worst"]
     rows = [["Times in ms", "login", *titles, "write", "read"]]
     for at, client in enumerate(results.clients, 1):
         steps = (client.login, *(_worst(client, each) for each in columns), client.write, client.read)

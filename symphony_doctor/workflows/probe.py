@@ -20,7 +20,7 @@ from symphony_doctor.model.access import Means
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.probe import OidcProvider, ProbeBucket, ProbeClient, ProbeResults, ProbeStep
@@ -43,12 +43,6 @@ _CLIENT_CHECKS: Final = frozenset({"PR001", "PR002", "PR003", "PR004"})
 _BUCKET_CHECK, _OIDC_CHECK = "PR003", "PR005"
 _PAUSE: Final = 1.0
 _TERMINATED: Final = 143
-
-_NO_USER: Final = Missing(
-    State.DENIED,
-    "no user of an ordinary account. Use --creds FILE with an API key (`cirata nats credentials`), or run the probe on "
-    "a node, as a user who can read symphony.config",
-)
 
 
 async def probe_cluster(
@@ -73,7 +67,7 @@ async def probe_cluster(
 
 async def _observe_and_probe(request: Request, known: Secrets, codes: frozenset[str]) -> Cluster:
     cluster = await observe(request, known)
-    search = partial(further_servers, cluster, request.tls, request.seconds)
+    search = partial(further_servers, cluster, request.urls, request.tls, request.seconds)
     if further := await request.control.do("servers", "connecting", request.seconds, search, lambda _: []):
         cluster = await observe(replace(request, servers=(*request.servers, *further)), known)
     async with with_progress_display(request, known.redact) as shown:
@@ -95,12 +89,13 @@ async def _as_client(request: Request, cluster: Cluster, codes: frozenset[str]) 
     if codes.isdisjoint(_CLIENT_CHECKS):
         return ProbeResults()
     access, name = repair_access_of(request, RepairOptions(), cluster), buckets.new_name()
-    addresses = public_addresses(request.urls)
+    addresses = public_addresses(cluster, request.urls)
     user = _given_user(request, cluster) or await _own_user(access, cluster, name)
     if user is None:
         clients = [ProbeClient(node.name) for node in cluster.nodes]
         clients += (ProbeClient(each.endpoint.url, is_public=True) for each in addresses)
-        return ProbeResults(clients=tuple(replace(each, login=ProbeStep(failure=_NO_USER)) for each in clients))
+        login = ProbeStep(failure=Missing.of(Reason.NO_ORDINARY_USER))
+        return ProbeResults(clients=tuple(replace(each, login=login) for each in clients))
     bucket = buckets.Bucket(name, _replicas(cluster)) if _BUCKET_CHECK in codes else None
     async with contextlib.AsyncExitStack() as stack:
         logins = Logins(cluster, user, access.tls, access.pods, request.seconds, stack)
