@@ -41,6 +41,8 @@ RUN_BY = {
         "test_rt005_fault_route_to_a_removed_node": r"--nodes 4|ghost-peer|^nats --creds",
         "test_the_steps_of_the_page_remove_a_node": r"--node n4|--node n3 .*--wait|^sudo systemctl|^nats ",
     },
+    "integration/test_probe.py": {"test_an_api_key_and_one_address_reach_all_nodes": r"probe --server "},
+    "integration/test_probe_proxies.py": {"test_the_web_address_alone_leads_to_the_websocket": r"probe --url "},
     "integration/test_lab.py": {"test_the_commands_for_a_lab_with_tls": r"lab (up|break) "},
     "integration/test_every_command.py": {"test_the_commands_for_directories": r"--node (n1|node1) "},
     # these two need the files of a release: see packaging/README.md

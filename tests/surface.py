@@ -26,6 +26,7 @@ from symphony_doctor.reports import comparison, json_v1
 from symphony_doctor.reports.nagios import PluginStatus
 from symphony_doctor.reports.prometheus import to_prometheus
 from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.gather import cluster_of
 
 RELEASED = Path(__file__).parents[1] / "fixtures" / "released"
@@ -139,7 +140,7 @@ def facts() -> set[str]:
     for module in (api, testing):
         for name in module.__all__:
             found.update(python_facts(getattr(module, name), f"{module.__name__.partition('.')[2]}.{name}"))
-    for check in testing.installed_checks():
+    for check in load_checks(()).catalogue:
         found.add(f"check {check.code} {check.name} {check.severity.word}")
         found.update(f"threshold {check.code}.{each.name} = {each.default}" for each in check.parameters)
     found.update(f"fault {name}" for name in FAULTS)

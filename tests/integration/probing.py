@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
+import socket
 import subprocess
 import time
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -81,12 +82,24 @@ def add_key(lab: Lab, account: AccountKeys, name: str, *, deny: Iterable[str] = 
     return path
 
 
+@contextlib.contextmanager
+def refusing_port() -> Iterator[int]:
+    """Give a port that refuses connections, and that no other test can take."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield bound.getsockname()[1]
+
+
 @dataclass
 class Relay:
-    """A public address in front of a node. What a client sends from ``marker`` on is held back until ``release``."""
+    """A public address in front of a node. What a client sends from ``marker`` on is held back until ``release``.
+
+    With ``is_cutting``, the relay closes the connection there.
+    """
 
     marker: bytes
     url: str = ""
+    is_cutting: bool = False
     reached: asyncio.Event = field(default_factory=asyncio.Event)
     release: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -100,6 +113,8 @@ async def relay(lab: Lab, marker: bytes = WRITE) -> AsyncIterator[Relay]:
         with contextlib.closing(writer), contextlib.suppress(OSError):
             while data := await reader.read(65536):
                 if is_held and marker in data:
+                    if made.is_cutting:
+                        return
                     made.reached.set()
                     await made.release.wait()
                 writer.write(data)
@@ -144,7 +159,12 @@ async def halfway(lab: Lab, *more: str | Path) -> AsyncIterator[Halfway]:
     async with relay(lab) as held:
         command = arguments(lab, "--json", "--url", held.url, *more)
         process = await asyncio.create_subprocess_exec(
-            PROGRAM, *command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+            PROGRAM,
+            *command,
+            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
         )
         waits = [asyncio.create_task(each) for each in (held.reached.wait(), process.wait())]
         try:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab.faults import FAULTS
-from symphony_doctor.testing import installed_checks
+from symphony_doctor.workflows.check_selection import load_checks
 
 PROGRAM = Path(sys.executable).with_name("symphony-doctor")
 
@@ -53,7 +53,7 @@ def test_what_is_completed(line: str, expected: list[str]) -> None:
 
 def test_everything_is_offered_where_nothing_was_typed() -> None:
     assert set(completed("symphony-doctor lab break ")) == set(FAULTS)
-    assert set(completed("symphony-doctor checks explain ")) == {check.code for check in installed_checks()}
+    assert set(completed("symphony-doctor checks explain ")) == {each.code for each in load_checks(()).catalogue}
 
 
 @pytest.fixture

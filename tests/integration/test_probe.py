@@ -16,11 +16,18 @@ from symphony_doctor.lab import buckets, identity, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.model.probe import BUCKET_PREFIX
+from symphony_doctor.probe.bucket import Bucket, new_name
+from symphony_doctor.probe.client import Client
 from symphony_doctor.reports import FORMATS, json_v1
+from symphony_doctor.sources.channel import Channel
+from symphony_doctor.sources.collect import public_address
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.nats.credentials import Tls, creds_file
+from tests.how_to import Documented
 
 from .conftest import Doctor
-from .probing import add_key, add_tenant, arguments, halfway, probe, probe_streams, statuses
-from .program import doctor, free_port
+from .probing import add_key, add_tenant, arguments, halfway, probe, probe_streams, refusing_port, relay, statuses
+from .program import doctor
 from .servers import MIDDLE, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
@@ -72,11 +79,15 @@ def test_every_format_of_run(lab: Lab, name: str) -> None:
     assert done.out
 
 
-def test_an_api_key_and_one_address_reach_all_nodes(lab: Lab) -> None:
+def test_an_api_key_and_one_address_reach_all_nodes(lab: Lab, documented: Documented, tmp_path: Path) -> None:
     key = asyncio.run(add_tenant(lab, "strict", limits(max_bytes_required=True, disk_max_stream_bytes=4096)))
-    for more in ((), ("--creds", lab.system_credentials)):
-        done = doctor("probe", "-s", lab.nodes[0].client_url, *more, "--creds", key, "--json", "--timeout", "60s")
-        assert (done.status, statuses(done)) == (0, PASSED), done.out
+    url, more = lab.nodes[0].client_url, ("--json", "--timeout", "60s")
+    names = {"nats://node1:4222": url, "api-key.creds": key}
+    assert statuses(documented.run("probe --server", tmp_path, names=names, more=more)) == PASSED
+    done = doctor("probe", "-s", url, "--creds", lab.system_credentials, "--creds", key, *more)
+    assert (done.status, statuses(done)) == (0, PASSED), done.out
+    done = doctor("probe", "--url", url, "--creds", key, *more)
+    assert (done.status, statuses(done)) == (0, PASSED | {url: {"passed"}}), done.out
     assert asyncio.run(probe_streams(lab, "strict")) == []
 
 
@@ -123,8 +134,9 @@ def test_without_a_user_it_names_what_it_needs(lab: Lab) -> None:
 
 def test_pr001_fault_public_address_refuses(lab: Lab) -> None:
     """Nothing listens on the public address, while all nodes work."""
-    url = f"nats://127.0.0.1:{free_port()}"
-    done = probe(lab, "--url", url)
+    with refusing_port() as port:
+        url = f"nats://127.0.0.1:{port}"
+        done = probe(lab, "--url", url)
     assert (done.status, [each["subject"]["name"] for each in done.report["findings"]]) == (1, [url])
     assert statuses(done) == PASSED | {url: {"failed", "not tried"}}
 
@@ -150,6 +162,44 @@ def test_pr004_near_miss_the_bucket_of_a_running_probe(lab: Lab) -> None:
             assert (second.status, second.report["probe"]["bucket"]["leftovers"]) == (0, {})
             assert await probe_streams(lab) == before
             assert (await first.end()).status == 0
+        assert await probe_streams(lab) == []
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.thorough
+def test_probes_take_turns_for_the_last_stream_of_an_account(lab: Lab) -> None:
+    async def scenario() -> None:
+        key = await add_tenant(lab, "last", limits(streams=1))
+        async with halfway(lab, "--creds", key) as first, lab.client("last") as client:
+            requests = await client.subscribe("$JS.API.STREAM.CREATE.*")
+            await client.flush()
+            second = asyncio.create_task(asyncio.to_thread(probe, lab, "--creds", key))
+            for _ in range(2):
+                await requests.next_msg(timeout=60)
+            assert ((await first.end()).status, (await second).status) == (0, 0)
+
+    asyncio.run(scenario())
+
+
+def test_an_interrupt_during_the_creation_removes_the_bucket(lab: Lab) -> None:
+    """The only connection is held back while it asks for the bucket, and the request arrives after Ctrl-C."""
+
+    async def scenario() -> None:
+        async with relay(lab, b"PUB $JS.API.STREAM.CREATE") as held:
+            user = creds_file(lab.symphony_credentials)
+            channel = Channel(public_address(held.url), Tls().context())
+            await channel.open(Deadline.after(60))
+            await channel.log_in(user, Deadline.after(60), headers=True, no_responders=True)
+            client, bucket = Client(channel, user, 60), Bucket(new_name(), 3)
+            await client.start()
+            creating = asyncio.create_task(bucket.create(client))
+            await asyncio.wait_for(held.reached.wait(), 60)
+            creating.cancel()
+            held.release.set()
+            await bucket.remove(lambda: client)
+            await client.close()
+        assert (bucket.result.create.is_passed, bucket.result.remove.is_passed) == (True, True)
         assert await probe_streams(lab) == []
 
     asyncio.run(scenario())
@@ -220,11 +270,26 @@ def test_pr001_fault_and_pr002_near_miss(start_broken: Broken) -> None:
     assert finding["remedies"][0]["commands"][0].startswith("symphony-doctor run --node")
 
 
+def test_pr002_fault_the_public_address_cuts_the_connection(lab: Lab) -> None:
+    """A load balancer accepts the login, and closes the connection at the first message."""
+
+    async def scenario() -> None:
+        async with relay(lab, b"PUB _INBOX") as cutting:
+            cutting.is_cutting = True
+            done = await asyncio.to_thread(probe, lab, "--url", cutting.url)
+        roots = [(each["code"], each["subject"]["name"]) for each in done.report["findings"] if not each["cause"]]
+        assert (done.status, roots) == (1, [("PR002", cutting.url)])
+        assert await probe_streams(lab) == []
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.thorough
 def test_pr002_fault_route_partition(start_broken: Broken) -> None:
     """Two nodes have no route to each other, and both have one to the third."""
     lab, fault = start_broken("route-partition")
     # only a timeout shows a lost message
-    done = probe(lab, "--select", "PR002", "--timeout", "5s")
+    done = probe(lab, "--select", "PR002", "--timeout", "15s")
     (finding,) = done.report["findings"]
     assert (done.status, finding["code"], sorted(finding["nodes"])) == (1, "PR002", sorted(fault.nodes))
 

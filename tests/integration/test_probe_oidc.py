@@ -22,7 +22,8 @@ import trustme
 
 from symphony_doctor.probe.oidc import LARGEST_DOCUMENT, WELL_KNOWN
 
-from .program import Done, call, doctor, free_port
+from .probing import refusing_port
+from .program import Done, call, doctor
 
 CA = trustme.CA()
 PATH = f"/realms/symphony{WELL_KNOWN}"
@@ -85,18 +86,25 @@ def provider() -> Iterator[Provider]:
         yield made
 
 
-def node_with(issuer: str, place: Path) -> list[str | Path]:
-    """Write a node that is stopped, and return its options. Its ports are on loopback, and nothing listens there."""
-    config = {"network": {"uiport": free_port()}, "oidc": {"issuer": issuer, "clientid": "a", "uiclientid": "b"}}
+@contextlib.contextmanager
+def node_with(issuer: str, place: Path) -> Iterator[list[str | Path]]:
+    """Write a node that is stopped, and give its options."""
+    with refusing_port() as ui, refusing_port() as client:
+        yield _write_node(issuer, place, ui, client)
+
+
+def _write_node(issuer: str, place: Path, ui: int, client: int) -> list[str | Path]:
+    config = {"network": {"uiport": ui}, "oidc": {"issuer": issuer, "clientid": "a", "uiclientid": "b"}}
     (place / "symphony.config").write_text(json.dumps(config))
-    (place / "nats.config").write_text(f"server_name: node1\nhost: 127.0.0.1\nport: {free_port()}\n")
+    (place / "nats.config").write_text(f"server_name: node1\nhost: 127.0.0.1\nport: {client}\n")
     CA.cert_pem.write_to_path(place / "ca.pem")
     return ["--node", place, "--json", "--timeout", "60s"]
 
 
 def discover(issuer: str, place: Path, *, has_ca: bool = True) -> Done:
     more = ["--tlsca", place / "ca.pem"] if has_ca else []
-    return doctor("probe", *node_with(issuer, place), *more, "--select", "PR005", within=120)
+    with node_with(issuer, place) as node:
+        return doctor("probe", *node, *more, "--select", "PR005", within=120)
 
 
 def found(done: Done) -> list[tuple[str, str]]:
@@ -110,7 +118,8 @@ def test_pr005_absent(provider: Provider, tmp_path: Path) -> None:
 
 
 def test_run_does_not_leave_the_cluster(provider: Provider, tmp_path: Path) -> None:
-    assert doctor("run", *node_with(provider.issuer, tmp_path), "--tlsca", tmp_path / "ca.pem").report["checks"]
+    with node_with(provider.issuer, tmp_path) as node:
+        assert doctor("run", *node, "--tlsca", tmp_path / "ca.pem").report["checks"]
     assert provider.requests == []
 
 
@@ -144,7 +153,8 @@ def test_pr005_fault_no_document(provider: Provider, tmp_path: Path, page: tuple
 
 def test_pr005_fault_provider_is_down(tmp_path: Path) -> None:
     """Nothing listens at the issuer's address."""
-    assert found(discover(f"127.0.0.1:{free_port()}", tmp_path)) == [("error", "document")]
+    with refusing_port() as port:
+        assert found(discover(f"127.0.0.1:{port}", tmp_path)) == [("error", "document")]
 
 
 @pytest.mark.parametrize(
@@ -200,7 +210,8 @@ def test_a_name_without_an_address_is_not_a_finding(
         return resolve(name, *arguments, **options)
 
     monkeypatch.setattr(socket, "getaddrinfo", loopback_only)
-    done = call("probe", *node_with(host, tmp_path), "--select", "PR005")
+    with node_with(host, tmp_path) as node:
+        done = call("probe", *node, "--select", "PR005")
     report = json.loads(done.stdout)
     assert (report["findings"], host in asked, report["checks"][0]["status"]) == ([], is_asked, "skipped")
     assert report["checks"][0]["unproven"] is is_asked

@@ -11,7 +11,7 @@ import click
 import pytest
 
 from symphony_doctor.cli.main import cli
-from symphony_doctor.testing import installed_checks
+from symphony_doctor.workflows.check_selection import load_checks
 
 ROOT = Path(__file__).parents[2]
 ODD = re.compile(
@@ -51,7 +51,7 @@ def help_texts() -> Iterator[str]:
 
 def explanations() -> Iterator[str]:
     """Yield the explanation of every check, without its headings, commands and quotations."""
-    for check in installed_checks():
+    for check in load_checks(()).catalogue:
         yield CODE.sub("", HEADINGS.sub("", f"{check.title}\n\n{check.explanation}"))
 
 
