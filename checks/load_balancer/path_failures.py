@@ -29,7 +29,7 @@ class Failure(Struct, frozen=True):
 
 def failure_of(path: ClientPath) -> Failure | Missing | None:
     """Return the fault that a path shows; ``Missing`` if it proves nothing, and ``None`` if it works."""
-    forward = f"forward {path.url} to the {PORTS[path.protocol]} ports of the nodes"
+    forward = f"forward this address to the {PORTS[path.protocol]} ports of the nodes"
     if path.is_foreign and path.greeting is not None:
         name = f"{path.greeting.server_name} of cluster {path.greeting.cluster or '(none)'}"
         return Failure(f"leads to another cluster: {name}", forward)

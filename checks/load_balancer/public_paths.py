@@ -156,10 +156,15 @@ def _judge(cluster: Cluster, protocol: Protocol) -> Iterator[Finding | Gap]:
             yield _broken(cluster, path, failure)
         elif failure is not None:
             # only an address that somebody gave must be reachable
-            is_asked = path.source is PathSource.GIVEN or failure.state is State.NOT_ASKED
-            yield Gap(None, failure if is_asked else Missing(State.NOT_ASKED, failure.why))
+            state = failure.state if path.source is PathSource.GIVEN else State.NOT_ASKED
+            yield Gap(None, failure if failure.reason is Reason.NOT_GIVEN else Missing(state, failure.why))
         elif path.distrust is not None:
-            yield Gap(None, Missing(State.NOT_ASKED, f"{path.distrust.why}. Use --tlsca for a private CA"))
+            yield Gap(None, Missing(State.NOT_ASKED, f"use --tlsca for a private CA: {path.distrust.why}"))
+
+
+def _name(path: ClientPath) -> str:
+    """Return the address as users know it."""
+    return path.url.removesuffix("/api/v1/ready")
 
 
 def _broken(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
@@ -181,7 +186,7 @@ def _broken(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
     is_shared = failure.is_unforwarded or path.stage in {Stage.TCP, Stage.TLS}
     has_other_cause = bool(failing) or _has_strangers(cluster) or path.protocol is not Protocol.HTTP
     return Finding(
-        title=f"The load balancer at {path.url} {failure.symptom}{share}",
+        title=f"The load balancer at {_name(path)} {failure.symptom}{share}",
         detail=detail,
         subject=Subject("cluster", path.host if is_shared else path.url),
         nodes=failing,
@@ -245,13 +250,15 @@ def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
     elif certificate.not_after < now and not owners:
         days = int((now - certificate.not_after) // _DAY)
         state, expected, actual = "has expired", "a valid certificate", f"expired {days} d ago"
+    elif path.distrust is not None and not owners and (ended := _expired_issuers(certificate, now)):
+        state, expected, actual = "has an expired certificate in its chain", "a valid chain", listing(ended)
     elif (certificate.not_before or 0) > now and not owners:
         state, expected, actual = "is not valid yet", "a valid certificate", "valid only in the future"
     else:
         return None
     place = "on all nodes, and restart them one at a time" if owners else "on the load balancer, and reload it"
     return Finding(
-        title=f"The certificate of {path.url} {state}",
+        title=f"The certificate of {_name(path)} {state}",
         detail=_CONSEQUENCES[path.protocol],
         subject=Subject("certificate", f"{path.host} ({'nodes' if owners else SOURCE})"),
         nodes=(),
@@ -259,6 +266,11 @@ def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
         remedies=(Remedy(f"Install a valid certificate that contains {path.host} {place}", ()),),
         is_independent=path.protocol is Protocol.HTTP or bool(owners),
     )
+
+
+def _expired_issuers(certificate: Certificate, now: float) -> list[str]:
+    signers = certificate.chain.signers if certificate.chain is not None else ()
+    return [each.name for each in signers if each.not_after is not None and each.not_after < now]
 
 
 def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
@@ -277,7 +289,7 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
     source = f" from {chain.issuer_url}" if chain.issuer_url else ""
     doubt = "" if is_certain else f" If {issuer.name} is a root CA, add it to the file of --tlsca instead."
     return Finding(
-        title=f"The certificate chain of {path.url} is {'' if is_certain else 'probably '}incomplete",
+        title=f"The certificate chain of {_name(path)} is {'' if is_certain else 'probably '}incomplete",
         detail=f"The intermediate certificate is missing. Most clients refuse to connect.{doubt}",
         subject=Subject("certificate", f"{path.host} ({SOURCE})"),
         nodes=(),

@@ -130,7 +130,7 @@ def test_lb005_fault_one_finding_if_no_node_is_reached(lab: Lab, nginx: Proxy, c
         nginx.file.write_text(nginx.text)
         for options in (("--load-balancer", nginx.file), ("--url", nginx.url, "--url", nginx.nats_url)):
             (found,), statuses = look(lab, *options)
-            assert found["title"] == f"The load balancer at {nginx.url}/api/v1/ready returned HTTP 502"
+            assert found["title"] == f"The load balancer at {nginx.url} returned HTTP 502"
             assert "works without the load balancer on node1, node2 and node3" in found["detail"]
             assert found["remedies"][0]["title"].startswith("Reload the load balancer")
             assert [statuses[code] for code in CODES[:3]] == ["failed"] * 3
@@ -141,7 +141,7 @@ def test_lb005_fault_one_finding_if_no_node_is_reached(lab: Lab, nginx: Proxy, c
 def test_lb005_fault_nothing_listens(lab: Lab, closed_port: int) -> None:
     """The load balancer has stopped."""
     url = f"http://127.0.0.1:{closed_port}"
-    assert titles(lab, "--url", url) == [f"LB005 The load balancer at {url}/api/v1/ready refuses connections"]
+    assert titles(lab, "--url", url) == [f"LB005 The load balancer at {url} refuses connections"]
 
 
 def test_lb005_fault_certificates(lab: Lab, nginx: Proxy) -> None:
@@ -154,7 +154,7 @@ def test_lb005_fault_certificates(lab: Lab, nginx: Proxy) -> None:
     ):
         nginx.certify(*names, **validity)
         with nginx.running():
-            assert titles(lab, "--url", nginx.url) == [f"LB005 The certificate of {nginx.url}/api/v1/ready {state}"]
+            assert titles(lab, "--url", nginx.url) == [f"LB005 The certificate of {nginx.url} {state}"]
     nginx.certify("localhost")
     with nginx.running():
         assert titles(lab, "--url", nginx.url) == []
@@ -164,7 +164,7 @@ def test_lb005_fault_an_incomplete_chain(lab: Lab, nginx: Proxy) -> None:
     """The file of nginx lacks the intermediate certificate. The finding ends when it is appended."""
     issued = authority_of(lab.root).create_child_ca().issue_cert("localhost")
     issued.private_key_pem.write_to_path(nginx.folder / "front.pem")
-    incomplete = f"LB005 The certificate chain of {nginx.url}/api/v1/ready is probably incomplete"
+    incomplete = f"LB005 The certificate chain of {nginx.url} is probably incomplete"
     for certificate, expected in zip(issued.cert_chain_pems, ([incomplete], []), strict=True):
         certificate.write_to_path(nginx.folder / "front.pem", append=True)
         with nginx.running():
@@ -203,7 +203,7 @@ def test_lb005_near_miss_a_login_page_and_an_unknown_ca(lab: Lab, nginx: Proxy, 
     with nginx.running():
         done = doctor("run", "--url", nginx.url, *PATIENT, "--no-inventory", "-s", f"127.0.0.1:{closed_port}", "--json")
     assert done.check("LB005")["status"] == "skipped"
-    assert "Use --tlsca" in done.check("LB005")["reason"]
+    assert "use --tlsca" in done.check("LB005")["reason"]
 
 
 def test_lb006_fault_the_upgrade_is_not_forwarded(lab: Lab, nginx: Proxy) -> None:

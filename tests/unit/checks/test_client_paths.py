@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from symphony_doctor.api import ClientPath, Cluster, Missing, PathSource, Protocol, Reason, Seen, Stage
+from symphony_doctor.model.certificate import Certificate, Chain, Signer
 from symphony_doctor.testing import healthy, judge, replace
 
 OF_PROTOCOL = {"LB005": Protocol.HTTP, "LB006": Protocol.WEBSOCKET, "LB007": Protocol.NATS}
@@ -81,6 +82,17 @@ def test_ui004_near_miss_the_address_is_of_another_network(stage: Stage, reason:
     """The servers advertise the addresses that they listen on, which the doctor cannot reach."""
     result = judge("UI004", broken(PathSource.ADVERTISED, Protocol.NATS, stage, reason)).result
     assert (result.status, result.unproven) == ("skipped", False)
+
+
+def test_an_expired_intermediate_certificate_counts_only_if_the_chain_is_refused() -> None:
+    """Clients ignore an old cross certificate if they trust another way to a root."""
+    now = healthy().observed_at
+    chain = Chain((Signer("Old CA", "", now - 1, is_root=False), Signer("Root", "")))
+    shown = Seen(Certificate("CN=front", "Old CA", ("symphony.example.com",), None, now + 9e6, "ab", chain=chain), "")
+    assert status("LB005", with_path(PathSource.GIVEN, Protocol.HTTP, certificate=shown)) == "passed"
+    refusal = Missing.of(Reason.UNEXPECTED_RESPONSE, "here", "a certificate that is not accepted")
+    (found,) = judge("LB005", with_path(PathSource.GIVEN, Protocol.HTTP, certificate=shown, distrust=refusal)).findings
+    assert found.title.endswith("has an expired certificate in its chain")
 
 
 def test_a_redirect_to_itself_is_a_fault() -> None:
