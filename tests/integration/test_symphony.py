@@ -25,7 +25,7 @@ from symphony_doctor.lab.faults import common
 from . import sshd
 from .bundling import collect, unpacked
 from .conftest import Doctor
-from .program import Done, doctor
+from .program import Done, doctor, free_port
 
 pytestmark = pytest.mark.cluster
 
@@ -147,6 +147,19 @@ def test_sy006_fault_two_versions(lab: Lab) -> None:
         report_as(lab)
     assert finding["remedies"][0]["title"].startswith("Upgrade Symphony on node2 to 1.4.9")
     until(lambda: run(lab, "SY006"), has_passed)
+
+
+def test_one_host_sees_the_versions_of_its_peers(start: Callable[..., Lab]) -> None:
+    ports: set[int] = set()
+    while len(ports) < 4:
+        ports.add(free_port())
+    client, websocket, route, ui = ports
+    hosts = [layout.NodeAddress(f"node{at}", client, websocket, route, ui, f"127.0.0.{at + 1}") for at in (1, 2, 3)]
+    lab = start(addresses=hosts, user_accounts=1)
+    report_as(lab, version="1.3.2")
+    arguments = ("run", "--node", lab.nodes[0].directory, "--select", "SY006", "--format", "json")
+    (finding,) = until(lambda: doctor(*arguments), titles).report["findings"]
+    assert finding["nodes"] == ["node2"]
 
 
 def test_sy007_fault_address_refuses(lab: Lab) -> None:
