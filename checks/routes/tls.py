@@ -42,7 +42,7 @@ from symphony_doctor.api import (
 from ..common.chains import by_issuer, chain_finding, nodes_of
 from ..common.handshakes import handshake_cause
 from ..common.ongoing_complaints import current_logs, ongoing_complaints
-from ..common.route_targets import are_connected, host_of
+from ..common.route_targets import are_connected, host_of, wrong_routes
 from ..common.trust import renew, validity
 from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit
@@ -90,7 +90,7 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     incomplete = [each for each in incomplete_chains(cluster) if each.on_routes and cluster.size > 1]
     found = [
         *_one_sided(sides),
-        *_wrong_host(routes),
+        *_wrong_host(cluster, routes),
         *_out_of_time(routes, cluster.observed_at),
         *_wrong_usage(cluster, sides),
         *(chain_finding(cluster, chains, _effect(cluster, nodes_of(chains))) for chains in by_issuer(incomplete)),
@@ -119,6 +119,8 @@ def _logged(cluster: Cluster) -> Iterator[Finding]:
         each.name
         for one, other in permutations((node for node in cluster.nodes if node.is_up), 2)
         if one.name in logging and isinstance(one.routes, Seen) and not are_connected(one, other)
+        # RT002 reports nodes that know each other only from a third node
+        if other.name not in wrong_routes(cluster, one)[1]
         for each in (one, other)
     }
     if apart:
@@ -273,7 +275,7 @@ def _unseen(sides: dict[str, Seen[bool]], routes: _Routes) -> Iterator[Gap]:
                 yield Gap(name, route.certificate)
 
 
-def _wrong_host(routes: _Routes) -> Iterator[Finding]:
+def _wrong_host(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
     refused: dict[str, list[tuple[str, ConfiguredRoute, Certificate]]] = {}
     for node, route, certificate in _shown(routes):
         host = host_of(route.address)
@@ -284,12 +286,16 @@ def _wrong_host(routes: _Routes) -> Iterator[Finding]:
         dialling = tuple(sorted(node for node, _, _ in found))
         targets = first.targets
         names = listing(certificate.names or ()) or "no host name"
+        # a node without any route is affected too; its own certificate is not seen if the others were not read
+        alone = [each.name for each in cluster.nodes if each.name in dialling and _has_no_route(each)]
+        unread = all(isinstance(each.configured_routes, Missing) for each in cluster.nodes if each.name in targets)
         yield Finding(
             title=f"The certificate of {listing(targets)} is not valid for {host_of(address)}, the host in its route",
             detail=f"It is valid for {names}. {listing(dialling)} {verb(len(dialling), 'refuses', 'refuse')} it and "
-            f"cannot connect to {address}. {listing(targets)} can still connect to the other nodes.",
+            f"cannot connect to {address}."
+            + ("" if alone else f" {listing(targets)} can still connect to the other nodes."),
             subject=Subject("route", address),
-            nodes=targets,
+            nodes=(*targets, *(alone if unread else ())),
             evidence=tuple(
                 EvidenceEntry(node, route.where, f"a certificate valid for {host_of(address)}", f"{address}: {names}")
                 for node, route, _ in found
@@ -316,6 +322,10 @@ def _wrong_host(routes: _Routes) -> Iterator[Finding]:
                 ),
             ),
         )
+
+
+def _has_no_route(node: Node) -> bool:
+    return isinstance(node.routes, Seen) and not node.routes.value
 
 
 def _out_of_time(routes: _Routes, now: float) -> Iterator[Finding]:

@@ -19,6 +19,7 @@ from symphony_doctor.sources.nats.info import greet
 
 from .conftest import Doctor
 from .program import call
+from .test_closed_connections import anonymous_codes
 
 pytestmark = pytest.mark.cluster
 
@@ -64,6 +65,8 @@ def test_rt007_fault_chain_without_intermediate(start: Callable[..., Lab]) -> No
         gate = call("ok-to-stop", "node2", *arguments)
         assert gate.returncode == 1
         assert "could not rejoin the cluster" in " ".join(gate.stdout.split())
+
+    assert anonymous_codes(lab, "RT007") == ["RT007"]
 
     file.write_bytes(file.read_bytes() + intermediate)
     (found,) = roots(lab, *doctor.arguments("both"))

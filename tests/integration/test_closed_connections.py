@@ -16,6 +16,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 
 from .conftest import Doctor
+from .program import call
 from .test_refused_clients import ignore, until_closed
 
 pytestmark = pytest.mark.cluster
@@ -65,6 +66,13 @@ def findings(lab: Lab, codes: str = "LB012,LB013,SV010") -> list[dict[str, Any]]
     return found
 
 
+def anonymous_codes(lab: Lab, code: str) -> list[str]:
+    """Return the codes that one check finds in a bundle with pseudonyms."""
+    file = lab.root.parent / f"{code}.tar.gz"
+    call("bundle", "collect", *Doctor(lab).arguments("both"), "--anonymize", "--output", file)
+    return [each["code"] for each in Doctor(lab).run_with("--bundle", str(file), "--select", code)[1]["findings"]]
+
+
 def first_found(lab: Lab, make: Callable[[str], Any]) -> dict[str, Any]:
     """Repeat a fault from new addresses until it is found: on a busy machine, the timers of a round can be late."""
     for number in range(10, 16):
@@ -86,6 +94,7 @@ def test_lb012_fault_idle_timeout(start: Callable[..., Lab]) -> None:
     assert found["code"] == "LB012"
     assert found["title"].startswith("NATS connections from 127.0.0.1")
     assert found["title"].endswith(" s of idle time")
+    assert "LB012" in anonymous_codes(lab, "LB012")
     setting = found["remedies"][1]["title"].partition(" set ")[2].partition(". ")[0]
     common.edit_nats_config(lab, "node1", "jetstream {", f"{setting}\nping_max: 100\njetstream {{")
     asyncio.run(lab.restart_node("node1"))
