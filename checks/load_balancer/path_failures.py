@@ -38,7 +38,9 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
         # a server that begins with TLS itself says that it requires it
         if path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required:
             symptom = "ends TLS itself, so ordinary NATS clients get no greeting"
-            return Failure(symptom, f"{forward} as plain TCP, and configure TLS in nats.config", is_partial=True)
+            return Failure(
+                symptom, f"{forward} as plain TCP, and configure TLS in nats.config", is_partial=path.offers_tls
+            )
         return None
     if path.is_unreachable or failure.state is State.NOT_ASKED:
         # a file may name a port that only another load balancer uses

@@ -128,7 +128,7 @@ def lb_nats_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: three connections up to the NATS greeting and the TLS handshake, to --url nats://HOST:PORT or to a
     listener in the file of --load-balancer. Then one login, if the doctor has a user that the nodes accept. The
     certificate must contain the public name, and the server must be a node of this cluster. A load balancer that ends
-    TLS itself is a warning.
+    TLS itself is only a warning if the servers offer TLS (allow_non_tls).
 
     What else it could be: a firewall that accepts the connection and then drops it, only for the doctor's machine.
 
@@ -191,7 +191,7 @@ def _broken(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
         subject=Subject("cluster", path.host if is_shared else path.url),
         nodes=failing,
         evidence=tuple(evidence),
-        remedies=(*_reload(cluster, path, failure), _by_hand(failure.change)),
+        remedies=(*_reload(cluster, path, failure), _by_hand(failure)),
         severity=Severity.WARNING if failure.is_partial else None,
         is_independent=not has_other_cause,
     )
@@ -231,8 +231,9 @@ def _reload(cluster: Cluster, path: ClientPath, failure: Failure) -> tuple[Remed
     return (Remedy(title, (Run(("systemctl", "reload", read.value.program.lower()), as_root=True, node=SOURCE),)),)
 
 
-def _by_hand(change: str) -> Remedy:
-    return Remedy(f"On the load balancer, {change}. Its error log shows where it connects to", ())
+def _by_hand(failure: Failure) -> Remedy:
+    log = ". Its error log shows where it connects to" if failure.is_unforwarded else ""
+    return Remedy(f"On the load balancer, {failure.change}{log}", ())
 
 
 def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:

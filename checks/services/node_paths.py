@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Missing,
     Node,
     PathSource,
+    Protocol,
     Reason,
     Same,
     Seen,
@@ -33,30 +34,40 @@ from ..remedies.commands import edit
 _FORBIDDEN = 403
 
 
-@check("UI003", name="websocket-origin", severity=Severity.ERROR, needs=(Kind.CLIENT_PATHS,))
-def websocket_origin(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """The WebSocket port of a node refuses the pages of the public address.
+@check("UI003", name="websocket-refuses-browsers", severity=Severity.ERROR, needs=(Kind.CLIENT_PATHS,))
+def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The WebSocket port of a node refuses browsers, for the address of their page or for lack of a certificate.
 
     What it means: the user interface loads but does not connect, for all users that are sent to this node.
 
     How it is seen: a WebSocket handshake with each node, up to the NATS greeting. It has the Origin and the Host of the
     public address, from --url or from a listener with TLS in the file of --load-balancer. The server returns 403.
     Without a public address the handshake has no Origin. A port that is unreachable from here is not a finding.
+    A port that demands a client certificate is reported, unless the WebSocket of the public address works.
 
-    What else it could be: users open another address than the one that the doctor knows.
+    What else it could be: users open another address than the one that the doctor knows. A load balancer may present
+    the client certificate; use --url to try it.
 
-    By hand: add the address to allowed_origins in the websocket block of nats.config, and remove same_origin. Then
-    restart the nodes, one at a time.
+    By hand: add the address to allowed_origins in the websocket block of nats.config, and remove same_origin. For
+    a certificate, remove verify from the tls block of websocket. Then restart the nodes, one at a time.
 
     Verify: reload the user interface; the network tab of the browser shows status 101 for the WebSocket.
     """
     paths = {each.node: each for each in cluster.client_paths.get() if each.source is PathSource.NODE}
     refused = {name: each for name, each in paths.items() if each.status == _FORBIDDEN and each.is_from_server}
+    demanding = [name for name, each in paths.items() if each.wants_certificate]
+    public = _public_websockets(cluster)
+    if demanding and not any(each.failure is None for each in public):
+        yield _demands_certificate([paths[name] for name in demanding], public)
     for node in cluster.nodes:
         path = paths.get(node.name)
         if path is None and not (isinstance(node.listeners, Seen) and _is_absent(node.listeners.value.websocket)):
             yield _unknown(f"the WebSocket port of {node.name} has no address that the doctor can try")
-        elif path is not None and node.name not in refused and (path.failure is not None or path.is_foreign):
+        elif (
+            path is not None
+            and node.name not in {*refused, *demanding}
+            and (path.failure is not None or path.is_foreign)
+        ):
             yield _unknown(path.failure.why if path.failure else f"{path.url} is a server of another cluster")
     if refused:
         origin = next(iter(refused.values())).origin
@@ -72,6 +83,29 @@ def websocket_origin(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             remedies=(edit("nats.config", refused, change, setting=SettingChange("websocket.allowed_origins")),),
         )
+
+
+def _public_websockets(cluster: Cluster) -> list[ClientPath]:
+    return [each for each in cluster.client_paths.get() if each.is_public and each.protocol is Protocol.WEBSOCKET]
+
+
+def _demands_certificate(paths: list[ClientPath], public: list[ClientPath]) -> Finding:
+    nodes = tuple(each.node for each in paths)
+    is_certain = any(not each.is_unreachable for each in public)
+    change = "remove verify and verify_and_map from the tls block of websocket"
+    return Finding(
+        title=f"{listing(nodes)} {verb(len(nodes), 'demands', 'demand')} a client certificate on the WebSocket port",
+        detail="Browsers have none, so the user interface does not connect."
+        + ("" if is_certain else " If a load balancer presents one, use --url to try it."),
+        subject=Subject("setting", "nats.config/websocket.tls.verify"),
+        nodes=nodes,
+        evidence=tuple(
+            EvidenceEntry(each.node, f"{each.url}, stage {Stage.TLS}", "HTTP 101", "certificate required")
+            for each in paths
+        ),
+        remedies=(edit("nats.config", nodes, change, setting=SettingChange("websocket.tls.verify")),),
+        severity=Severity.ERROR if is_certain else Severity.WARNING,
+    )
 
 
 def _is_absent(evidence: object) -> bool:
@@ -99,7 +133,8 @@ def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: a connection to each address in connect_urls, up to the greeting and the TLS handshake. Reported is
     an address in client_advertise that refuses connections, is not a NATS port of this cluster, is not in the
     certificate, or is loopback in a cluster of several hosts. An address that times out or does not resolve is not a
-    finding. Neither is an interface of a server that listens on all addresses.
+    finding. Neither is an interface of a server that listens on all addresses. It is a note if a public WebSocket with
+    TLS hands browsers the addresses of ports without TLS.
 
     What else it could be: the address works only from the network of the clients.
 
@@ -128,6 +163,32 @@ def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _unknown(path.failure.why)
         elif path is None and node.peer_name not in greeting and _is_advertised(cluster):
             yield _unknown(f"no advertised address leads to {node.name} from this machine")
+    yield from _bypass(cluster)
+
+
+def _bypass(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a note if browsers get addresses at which their wss:// cannot work."""
+    own = [each for each in cluster.client_paths.get() if each.source is PathSource.NODE]
+    if not own or any(each.url.startswith("wss:") for each in own):
+        return
+    ports = {each.url.rpartition(":")[2] for each in own}
+    for path in _public_websockets(cluster):
+        urls = path.greeting.connect_urls if path.greeting is not None and not path.is_foreign else ()
+        direct = [url for url in urls if url.rpartition(":")[2] in ports and f"//{url}" not in path.url]
+        if direct and path.url.startswith("wss:"):
+            nodes = tuple(node.name for node in cluster.nodes)
+            change = "set no_advertise: true in the cluster block, if all clients use the load balancer"
+            yield Finding(
+                title="The servers hand browsers addresses that bypass the load balancer",
+                detail="A browser that loses its connection tries them in vain, and reconnects later.",
+                subject=Subject("setting", "nats.config/cluster.no_advertise"),
+                nodes=nodes,
+                evidence=(EvidenceEntry("cluster", f"connect_urls of {path.url}", "none", listing(direct)),),
+                remedies=(edit("nats.config", nodes, change, setting=SettingChange("cluster.no_advertise")),),
+                severity=Severity.INFO,
+                is_independent=True,
+            )
+            return
 
 
 def _is_advertised(cluster: Cluster) -> bool:

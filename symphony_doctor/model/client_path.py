@@ -122,6 +122,10 @@ class ClientPath(Struct, frozen=True):
     """the address redirects to itself"""
     greeting: Greeting | None = None
     """the greeting of the server that was reached"""
+    offers_tls: bool = False
+    """its greeting offers TLS without requiring it"""
+    wants_certificate: bool = False
+    """the address demands a client certificate"""
     is_foreign: bool = False
     """that server is not a node of this cluster"""
     certificate: Evidence[Certificate] = NOT_ASKED

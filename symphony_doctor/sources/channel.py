@@ -172,7 +172,7 @@ class Channel:
         if isinstance(error, ssl.SSLCertVerificationError):
             why = f"a certificate that is not accepted: {error.verify_message.rstrip('.')}"
             return Missing.of(Reason.UNEXPECTED_RESPONSE, where, why)
-        if isinstance(error, ssl.SSLError) and error.reason in _WANTS_CERTIFICATE:
+        if wants_certificate(error):
             return Missing.of(Reason.NOT_READ, where, "requires a client certificate; use --tlscert and --tlskey")
         if isinstance(error, ssl.SSLError):
             why = (error.reason or "handshake").replace("_", " ").lower()
@@ -333,6 +333,11 @@ class Channel:
 
 class _ClosedError(ConnectionError):
     """The other side closed the connection."""
+
+
+def wants_certificate(error: BaseException | None) -> bool:
+    """Tell whether the other side has ended TLS for lack of a client certificate that it accepts."""
+    return isinstance(error, ssl.SSLError) and error.reason in _WANTS_CERTIFICATE
 
 
 def _frame(kind: int, data: bytes) -> bytes:

@@ -21,7 +21,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.server import Greeting
-from symphony_doctor.sources.channel import Channel, PathError
+from symphony_doctor.sources.channel import Channel, PathError, wants_certificate
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import tls as presented
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, sign_in
@@ -80,8 +80,10 @@ class Walker:
     async def _attempt(self, target: Target, deadline: Deadline) -> ClientPath:
         """Connect without verifying the certificate: a server logs each handshake that a client rejects."""
         seen = {target.endpoint}
+        # a browser has no client certificate
+        context = presented.unverified_context(None) if target.source is PathSource.NODE else self._unverified
         while True:
-            channel = self._channel(target, self._unverified)
+            channel = self._channel(target, context)
             path = await self._open(target, channel, deadline)
             channel.close()
             # browsers follow no redirect of a WebSocket
@@ -146,7 +148,7 @@ class Walker:
         try:
             await channel.open(deadline, self._connect_within(target))
         except PathError as error:
-            failure = error.missing
+            path, failure = replace(path, wants_certificate=wants_certificate(error.__cause__)), error.missing
         response = channel.response
         if failure is None and response is not None and path.protocol is Protocol.HTTP and response.status != _OK:
             failure = Missing.of(Reason.UNEXPECTED_RESPONSE, path.url, f"HTTP {response.status}")
@@ -161,6 +163,7 @@ class Walker:
             status=response.status if response else None,
             is_from_server=response is not None and "sec-websocket-version" in response.headers,
             greeting=greeting,
+            offers_tls=channel.info is not None and channel.info.tls_available,
             is_foreign=greeting is not None and self._is_foreign(greeting),
         )
 

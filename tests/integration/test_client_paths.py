@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trustme
 
-from symphony_doctor.lab.certificates import authority_of
+from symphony_doctor.lab.certificates import CERTIFICATE, KEY, authority_of
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.sources.collect import public_address, server_address
@@ -54,9 +54,9 @@ def closed_port() -> Iterator[int]:
 
 
 def look(lab: Lab, *options: object, mode: str = "both") -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """Return the findings of these checks that nothing explains, and the status of each check."""
+    """Return the findings above info that nothing explains, and the status of each check."""
     _, report = Doctor(lab).run(mode, *PATIENT, "--select", ",".join(CODES), *map(str, options))
-    return [each for each in report["findings"] if not each["cause"]], {
+    return [each for each in report["findings"] if not each["cause"] and each["severity"] != "info"], {
         each["code"]: each["status"] for each in report["checks"]
     }
 
@@ -108,7 +108,7 @@ def reconfigured(lab: Lab, old: str, new: str) -> Iterator[None]:
 @pytest.mark.parametrize("program", ["nginx", "haproxy", "caddy"])
 def test_a_proxy_that_works_passes_by_its_file_and_by_its_address(program: str, lab: Lab, tmp_path: Path) -> None:
     proxy = Proxy(program, lab, tmp_path)
-    passed = dict.fromkeys(CODES, "passed")
+    passed = dict.fromkeys(CODES, "passed") | {"UI004": "failed"}  # the note on addresses that bypass the proxy
     with proxy.running():
         by_file = passed | ({"LB007": "skipped"} if program == "caddy" else {})
         assert look(lab, "--load-balancer", proxy.file) == ([], by_file)
@@ -277,6 +277,29 @@ def test_ui003_fault(lab: Lab, nginx: Proxy) -> None:
         assert titles(lab, "--url", other) == [f"UI003 node2 refuses WebSockets from pages of {other}"]
     with nginx.running():
         assert titles(lab, "--url", other) == []
+
+
+def test_ui003_fault_a_client_certificate_is_demanded(lab: Lab) -> None:
+    """The WebSocket port of node2 verifies its clients. Without `verify` it accepts them."""
+    files = f'cert_file: "tls/{CERTIFICATE}", key_file: "tls/{KEY}", ca_file: "{lab.authority}"'
+    with reconfigured(lab, "no_tls: true", f"tls {{ {files}, verify: true }}"):
+        assert titles(lab) == ["UI003 node2 demands a client certificate on the WebSocket port"]
+        with reconfigured(lab, ", verify: true }", ", verify: false }"):
+            assert look(lab)[1]["UI003"] == "passed"
+
+
+@pytest.mark.thorough
+def test_ui004_fault_browsers_get_addresses_that_bypass_the_proxy(start: Callable[..., Lab], tmp_path: Path) -> None:
+    """The WebSocket ports have no TLS, and the public address has. With no_advertise the note is gone."""
+    own = start(nodes=3, tls=True)
+    proxy = Proxy("nginx", own, tmp_path)
+    with proxy.running():
+        assert look(own, "--url", proxy.url)[1]["UI004"] == "failed"
+        for node in own.nodes:
+            asyncio.run(common.reconfigure(own, node.name, "cluster {\n", "cluster {\n  no_advertise: true\n"))
+        asyncio.run(own.wait_healthy())
+    with proxy.running():
+        assert look(own, "--url", proxy.url)[1]["UI004"] == "passed"
 
 
 def test_ui004_fault(lab: Lab, closed_port: int) -> None:
