@@ -21,6 +21,10 @@ from symphony_doctor.api import (
 from ..common.wording import listing
 
 _SCOPES = ("openid", "profile", "email", "offline_access")
+_WRONG_PATH = (
+    "Correct the path in oidc.issuer on all nodes, and restart them one by one. Check the name of the realm; "
+    "newer versions of Keycloak have no /auth"
+)
 _NO_LOGIN = "Nobody can log in to Symphony."
 
 
@@ -62,13 +66,14 @@ def oidc_provider(cluster: Cluster) -> Iterator[Finding | Gap]:
                 Severity.WARNING,
             )
         else:
+            remedy = _WRONG_PATH if provider.is_not_found else "Check the provider, and oidc.issuer in symphony.config"
             yield _finding(
                 provider,
                 "document",
-                "The OIDC provider does not return its discovery document",
+                f"The OIDC provider returns no discovery document for {provider.issuer}",
                 f"{failure.why}. {_NO_LOGIN}",
                 ("a discovery document", failure.why),
-                _at_provider(provider, "Check the provider, and oidc.issuer in symphony.config"),
+                _at_provider(provider, remedy),
             )
 
 
@@ -83,7 +88,7 @@ def _differences(provider: OidcProvider) -> Iterator[Finding]:
             f"The OIDC provider reports the issuer {reported}; expected {provider.issuer}",
             "Logins can fail: the two differ by a slash at the end." if is_slash else _NO_LOGIN,
             (provider.issuer, reported),
-            _at_provider(provider, "Make the provider's public URL and oidc.issuer in symphony.config identical"),
+            _at_provider(provider, _issuer_remedy(provider.issuer, reported)),
             Severity.WARNING if is_slash else None,
         )
     for name, required, offered in (
@@ -110,6 +115,17 @@ def _differences(provider: OidcProvider) -> Iterator[Finding]:
             _at_provider(provider, f"Enable the {scopes} at the provider, for both clients of Symphony"),
             Severity.WARNING,
         )
+
+
+def _issuer_remedy(configured: str, reported: str) -> str:
+    """Return the remedy for another issuer. The configured address works, and the reported one may not."""
+    if configured.split("/")[:3] == reported.split("/")[:3]:
+        value = reported.removeprefix("https://")
+        return f"Set oidc.issuer in symphony.config to {value} on all nodes, and restart them one by one"
+    return (
+        f"Set the provider's public URL to {configured}, or let its proxy pass Host with the port and "
+        "X-Forwarded-Proto. Change oidc.issuer only if users reach the provider at the reported address"
+    )
 
 
 def _at_provider(provider: OidcProvider, title: str) -> Remedy:

@@ -78,6 +78,8 @@ class OidcProvider(Struct, frozen=True):
     fetch: ProbeStep = NOT_TRIED
     is_untrusted: bool = False
     """no CA certificate of the doctor's machine has signed the provider's certificate"""
+    is_not_found: bool = False
+    """the provider responds, but has no document at this path"""
     reported_issuer: str | None = None
     challenge_methods: tuple[str, ...] | None = None
     signing_algorithms: tuple[str, ...] | None = None

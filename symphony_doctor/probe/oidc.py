@@ -44,6 +44,10 @@ class _Document(Struct):
     scopes_supported: tuple[str, ...] | None = None
 
 
+class _NotFoundError(StepError):
+    """The provider has no document at the issuer's path."""
+
+
 async def discover_providers(
     cluster: Cluster, authority: Path | None, seconds: float
 ) -> Evidence[tuple[OidcProvider, ...]]:
@@ -70,7 +74,7 @@ async def discover(provider: OidcProvider, authority: Path | None, seconds: floa
     try:
         document = await run_in_thread(partial(_fetch, provider.url, authority, deadline), deadline)
     except StepError as error:
-        return replace(provider, fetch=error.step)
+        return replace(provider, fetch=error.step, is_not_found=isinstance(error, _NotFoundError))
     except (OSError, ValueError, OverflowError, http.client.HTTPException) as error:
         is_untrusted = isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in UNKNOWN_ISSUER
         return replace(provider, fetch=_failure(error, urlsplit(provider.url).netloc), is_untrusted=is_untrusted)
@@ -127,6 +131,8 @@ def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Document:
             raise returned(f"a redirect to {place}, which the doctor does not follow", is_fault=False)
     else:
         raise returned(f"more than {_MOST_REDIRECTS} redirects")
+    if status == HTTPStatus.NOT_FOUND:
+        raise _NotFoundError(Missing.of(Reason.UNEXPECTED_RESPONSE, first.netloc, "HTTP 404"), is_fault=True)
     if status != HTTPStatus.OK:
         raise returned(f"HTTP {status}", is_fault=status not in _ACCESS_STATUSES)
     if len(body) > LARGEST_DOCUMENT:

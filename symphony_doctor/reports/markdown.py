@@ -10,7 +10,7 @@ from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.reports._problems import Problem, problems_of, related_words, remedy_lines
 from symphony_doctor.reports._summary import footer, heading, made_by, mute_lines, one_line_verdict, verdict
 from symphony_doctor.reports._words import listing, one_line
-from symphony_doctor.reports.probed import matrix
+from symphony_doctor.reports.probed import LEGEND, matrix
 
 _SPECIAL = re.compile(r"([\\`*_\[\]<>|~&])")
 _FIRST = re.compile(r"^([#+=-]|\d+(?=[.)]))")
@@ -23,7 +23,7 @@ def to_markdown(report: Report, *, verbosity: int = 0) -> str:
     lines = [f"# {_plain(heading(report))}", "", f"**{_plain(verdict(report).text)}**", "", _plain(made_by(report))]
     if report.overview.probe is not None and (rows := matrix(report.overview.probe)):
         headers, *rest = (f"| {' | '.join(_plain(cell.strip()) for cell in row)} |" for row in rows)
-        lines += ["", headers, f"|---|{'--:|' * (len(rows[0]) - 1)}", *rest]
+        lines += ["", headers, f"|---|{'--:|' * (len(rows[0]) - 1)}", *rest, "", LEGEND]
     for problem in problems_of(report, verbose=verbose):
         lines += ["", *_problem(problem)]
     lines += ["", "## Coverage", ""]

@@ -10,6 +10,7 @@ from symphony_doctor.model.probe import NOT_TRIED, OidcProvider, ProbeBucket, Pr
 from symphony_doctor.reports._words import listing, one_line, plural
 
 FAILED, UNKNOWN, NOT_MADE = "✗", "?", "\N{EN DASH}"
+LEGEND: Final = 'Times are in ms. "to N" is a message to a subscriber on node N.'
 
 _MOST_COLUMNS: Final = 5
 """Nodes that get a column each. With more, one column has the worst delivery."""
@@ -22,7 +23,7 @@ def matrix(results: ProbeResults) -> list[list[str]]:
     nodes = [each for each in results.clients if not each.is_public]
     columns = [[each] for each in nodes] if len(nodes) <= _MOST_COLUMNS else [nodes]
     titles = [f"to {at}" for at in range(1, len(nodes) + 1)] if len(nodes) <= _MOST_COLUMNS else ["worst"]
-    rows = [["Times in ms", "login", *titles, "write", "read"]]
+    rows = [["  through", "login", *titles, "write", "read"]]
     for at, client in enumerate(results.clients, 1):
         steps = (client.login, *(_worst(client, each) for each in columns), client.write, client.read)
         rows.append([f"{' ' if client.is_public else at} {one_line(client.name)}", *map(_cell, steps)])
@@ -69,7 +70,9 @@ def _provider_words(providers: Evidence[tuple[OidcProvider, ...]]) -> Iterator[s
     for each in () if isinstance(providers, Missing) else providers.value:
         if each.fetch.seconds is not None:
             yield f"document of {one_line(each.issuer)} read in {_milliseconds(each.fetch.seconds)} ms"
-        elif each.fetch.failure is not None and not each.fetch.is_fault:
+        elif each.fetch.is_fault:
+            yield f"document of {one_line(each.issuer)} not read"
+        elif each.fetch.failure is not None:
             yield f"skipped: {one_line(each.fetch.failure.why)}"
 
 

@@ -169,6 +169,16 @@ def test_pr005_fault_certificate(tmp_path: Path, certificate: dict[str, Any], wo
     assert words in done.findings("PR005")[0]["detail"]
 
 
+def test_the_remedy_names_the_side_that_is_wrong(provider: Provider, tmp_path: Path) -> None:
+    def remedy(issuer: str) -> str:
+        return str(discover(issuer, tmp_path).findings("PR005")[0]["remedies"][0]["title"])
+
+    assert remedy(provider.issuer.replace("/realms", "/auth/realms")).startswith("Correct the path in oidc.issuer")
+    assert f"to {provider.issuer} on all nodes" in remedy(f"{provider.issuer}/")
+    provider.publish(issuer="https://127.0.0.1/realms/symphony")
+    assert remedy(provider.issuer).startswith(f"Set the provider's public URL to https://{provider.issuer}")
+
+
 def test_an_unknown_ca_and_a_slash_are_warnings(provider: Provider, tmp_path: Path) -> None:
     assert found(discover(provider.issuer, tmp_path, has_ca=False)) == [("warning", "certificate")]
     assert found(discover(f"{provider.issuer}/", tmp_path)) == [("warning", "issuer")]

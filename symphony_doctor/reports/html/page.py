@@ -20,7 +20,7 @@ from symphony_doctor.reports.html.findings import findings_of
 from symphony_doctor.reports.html.matrix import matrix_of
 from symphony_doctor.reports.html.timeline import timeline_of
 from symphony_doctor.reports.html.topology import topology_of
-from symphony_doctor.reports.probed import matrix
+from symphony_doctor.reports.probed import LEGEND, matrix
 
 MARKS: Final = {
     Severity.CRITICAL: "✖",
@@ -51,6 +51,7 @@ def to_html(report: Report) -> str:
         topology=topology_of(report.overview),
         matrix=matrix_of(report.overview),
         probe=matrix(report.overview.probe) if report.overview.probe is not None else [],
+        probe_legend=LEGEND,
         timeline=timeline_of(report),
         policy=(
             f"default-src 'none'; style-src {_digest(style)}; script-src {_digest(script)}; "

@@ -27,7 +27,7 @@ from symphony_doctor.reports._summary import (
 )
 from symphony_doctor.reports._words import clock, one_line, plural
 from symphony_doctor.reports.areas import Area, State, areas_of
-from symphony_doctor.reports.probed import FAILED, NOT_MADE, UNKNOWN, matrix, probe_lines
+from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
 
 Span: TypeAlias = tuple[str, str]
 """A text and its style, in the words of rich."""
@@ -87,6 +87,7 @@ def _fill(page: _Page, report: Report, *, verbose: bool) -> None:
         if rows := matrix(probe):
             page.blank()
             page.matrix(rows)
+            page.wrap([(LEGEND, "dim")], indent=2)
         page.notices(Line(label, text) for label, text in probe_lines(probe))
     elif areas := [each for each in areas_of(report) if not (report.next_command and each.is_optional)]:
         if page.height != start:
