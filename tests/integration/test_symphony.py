@@ -6,6 +6,7 @@ import asyncio
 import json
 import socket
 import ssl
+import stat
 import subprocess
 import tempfile
 import time
@@ -33,7 +34,9 @@ pytestmark = pytest.mark.cluster
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
     """A cluster of three in a directory that other users may enter, unlike those of pytest."""
-    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+    usual = Path(tempfile.gettempdir()).resolve()
+    is_open = all(each.stat().st_mode & stat.S_IXOTH for each in (usual, *usual.parents))
+    with tempfile.TemporaryDirectory(dir=usual if is_open else "/tmp") as folder:
         made = asyncio.run(Lab.create(Path(folder) / "lab", user_accounts=2))
         try:
             yield made
