@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from itertools import pairwise
-from statistics import median
 
-from msgspec import Struct
 from symphony_doctor.api import (
     Because,
     ClientConnection,
@@ -17,9 +14,7 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
-    Missing,
     Port,
-    Reason,
     Remedy,
     Same,
     Server,
@@ -27,38 +22,15 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
 )
 
+from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
 from ..common.cuts import Cut, Limit, find_cut
 from ..common.wording import listing
 from ..remedies.commands import edit, report
 
 _CLOSED = report("connections", "--state", "closed")
-
-
-class _Origin(Struct, frozen=True):
-    """The connections from one address to one kind of port, each with its node."""
-
-    host: str
-    is_websocket: bool
-    nodes: dict[ClientConnection, str]
-
-    @property
-    def name(self) -> str:
-        return f"{'WebSocket' if self.is_websocket else 'NATS'} connections from {self.host}"
-
-
-def _origins(cluster: Cluster) -> tuple[list[_Origin], dict[str, Server], list[Gap]]:
-    servers, unknown = known(cluster, lambda node: node.server)
-    gaps = list(unknown)
-    found: dict[tuple[str, bool], dict[ClientConnection, str]] = {}
-    for node, seen in sorted(servers.items()):
-        if seen.value.recent_connections is None:
-            gaps.append(Gap(node, Missing.of(Reason.UNKNOWN, detail="the closed connections")))
-        for each in seen.value.recent_connections or ():
-            found.setdefault((each.host, each.is_websocket), {})[each] = node
-    return [_Origin(*key, found[key]) for key in sorted(found)], {n: s.value for n, s in servers.items()}, gaps
+_LINGERING = 1.0
 
 
 @check(
@@ -91,10 +63,10 @@ def lb_connections_cut(
 
     Verify: `nats server report connections` shows connections from that address with a longer uptime.
     """
-    origins, servers, gaps = _origins(cluster)
+    origins, servers, gaps = client_addresses(cluster)
     yield from gaps
     interval = max(map(_ping_interval, servers.values()), default=0.0)
-    cuts: dict[tuple[Limit, int, bool], list[tuple[_Origin, Cut]]] = {}
+    cuts: dict[tuple[Limit, int, bool], list[tuple[ClientAddress, Cut]]] = {}
     for origin in origins:
         cut = find_cut(origin.nodes, interval, least_connections)
         if cut is not None and cluster.observed_at - cut.last_at <= max(recent_seconds, 2 * cut.seconds):
@@ -109,10 +81,12 @@ def _ping_interval(server: Server) -> float:
     return float(dict(server.settings).get("ping_interval", "").removesuffix("s") or 0) or 120.0
 
 
-def _cut(cluster: Cluster, limit: Limit, seconds: int, found: list[tuple[_Origin, Cut]], interval: float) -> Finding:
+def _cut(
+    cluster: Cluster, limit: Limit, seconds: int, found: list[tuple[ClientAddress, Cut]], interval: float
+) -> Finding:
     first = found[0][0]
     hosts = listing((origin.host for origin, _ in found), 3)
-    who = _Origin(hosts, first.is_websocket, {}).name
+    who = ClientAddress(hosts, first.is_websocket, {}).name
     counts = Counter(origin.nodes[each] for origin, cut in found for each in cut.connections)
     pings = f"The nodes send a ping only every {interval:g} s"
     title, cause, change = {
@@ -186,21 +160,21 @@ def lb_connections_fail(
 
     Verify: `symphony-doctor run --url nats://HOST:PORT` with the address of the load balancer.
     """
-    origins, servers, gaps = _origins(cluster)
+    origins, servers, gaps = client_addresses(cluster)
     yield from gaps
     for ending in (Ending.TLS, Ending.NOT_NATS):
-        found = {True: list[tuple[_Origin, list[ClientConnection]]](), False: []}
+        found = {True: list[tuple[ClientAddress, list[ClientConnection]]](), False: []}
         for origin in origins:
             failed = _failures(origin, ending)
             if len(failed) >= least_attempts and cluster.observed_at - failed[-1].ended_at <= recent_seconds:
-                found[_is_health_check(origin, failed)].append((origin, failed))
+                found[is_health_check(origin, failed)].append((origin, failed))
         if found[False]:
             yield _failing(ending, found[False], servers, Severity.WARNING)
         elif found[True] and ending is Ending.NOT_NATS:
             yield _failing(ending, found[True], servers, Severity.INFO)
 
 
-def _failures(origin: _Origin, ending: Ending) -> list[ClientConnection]:
+def _failures(origin: ClientAddress, ending: Ending) -> list[ClientConnection]:
     """Return the failed connections of an address that no working client contradicts, oldest first."""
     # the doctor fails some handshakes itself when it reads certificates, or tries TLS on a slow port
     if any(each.is_doctor for each in origin.nodes):
@@ -216,37 +190,11 @@ def _failures(origin: _Origin, ending: Ending) -> list[ClientConnection]:
     ]
 
 
-_LINGERING = 1.0
-_FASTEST_CHECK = 0.4
-_MOST_CHECKERS = 8
-_REGULAR = 0.75
-
-
-def _is_health_check(origin: _Origin, failed: list[ClientConnection]) -> bool:
-    """Tell whether attempts come at regular intervals on most nodes. One address can have several checkers."""
-    starts: dict[str, list[float]] = {}
-    for each in failed:
-        starts.setdefault(origin.nodes[each], []).append(each.started_at)
-    return 2 * sum(len(times) for times in starts.values() if _is_regular(times)) >= len(failed)
-
-
-def _is_regular(times: list[float]) -> bool:
-    if len(times) < 2:  # noqa: PLR2004 - one attempt has no interval
-        return True
-    mean = (times[-1] - times[0]) / (len(times) - 1)
-    if mean < _FASTEST_CHECK:
-        return False
-    for checkers in range(1, max(1, min(_MOST_CHECKERS, len(times) // 3)) + 1):
-        gaps = [later - earlier for first in range(checkers) for earlier, later in pairwise(times[first::checkers])]
-        period = median(gaps)
-        near = sum(abs(gap - period) <= max(0.25 * period / checkers, 0.05 * period) for gap in gaps)
-        if period >= _FASTEST_CHECK and near >= _REGULAR * len(gaps):
-            return True
-    return False
-
-
 def _failing(
-    ending: Ending, found: list[tuple[_Origin, list[ClientConnection]]], servers: dict[str, Server], severity: Severity
+    ending: Ending,
+    found: list[tuple[ClientAddress, list[ClientConnection]]],
+    servers: dict[str, Server],
+    severity: Severity,
 ) -> Finding:
     hosts = listing(dict.fromkeys(origin.host for origin, _ in found), 3)
     counts = Counter(origin.nodes[each] for origin, failed in found for each in failed)

@@ -14,9 +14,11 @@ from symphony_doctor.api import (
     Missing,
     Port,
     PortCertificate,
+    Remedy,
     Same,
     Seen,
     Severity,
+    Signer,
     Subject,
     check,
     incomplete_chains,
@@ -39,7 +41,7 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
     How it is seen: the doctor reads the certificate of every port with TLS, and the certificate files in the tls blocks
     of nats.config. It compares their dates with the clock of this machine; a certificate that expires within soon_days
     is a warning. Key files are not read for this. If a port is unreachable, the doctor uses the expiry date that the
-    server reports (VARZ, from 2.11).
+    server reports (VARZ, from 2.11). It also checks the intermediate certificate, and the CA certificate in --tlsca.
 
     What else it could be: the clock of this machine is wrong (see SV002). Or the file was renewed, but the server has
     not loaded it yet. The finding then lists the port and not the file.
@@ -61,6 +63,7 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
                 found.setdefault(key, (certificate, []))[1].append((name, entry))
             elif not entry.certificate.is_absence:
                 yield Gap(name, entry.certificate)
+    yield from _expired_issuers(cluster, values, soon_days)
     for (kind, identity), (certificate, entries) in sorted(found.items()):
         said = validity(certificate.not_before, certificate.not_after, cluster.observed_at, soon_days)
         if said is None:
@@ -91,6 +94,62 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
             ),
             severity=severity,
         )
+
+
+def _expired_issuers(
+    cluster: Cluster, values: dict[str, Seen[tuple[PortCertificate, ...]]], soon_days: int
+) -> Iterator[Finding]:
+    """Report intermediate certificates that expire before the nodes' own, and expired CAs that the doctor trusts."""
+    found: dict[tuple[Signer, bool], dict[str, str]] = {}
+    for name, seen in sorted(values.items()):
+        for entry in seen.value:
+            certificate = entry.certificate.value if isinstance(entry.certificate, Seen) else None
+            if certificate is None or certificate.chain is None:
+                continue
+            issuer, trusted = certificate.chain.signers[0], certificate.chain.trusted
+            is_needed = issuer.is_root is False and not (trusted and trusted.matches(issuer))
+            if is_needed and (issuer.not_after or 0.0) < certificate.not_after:
+                found.setdefault((issuer, False), {})[name] = entry.where
+            if trusted and (trusted.not_after or 0.0) < cluster.observed_at < certificate.not_after:
+                found.setdefault((trusted, True), {})[name] = entry.where
+    # RT007 reports the CA certificates of the nodes
+    configs = (node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen))
+    of_routes = {each for config in configs if config.route_trust for each in config.route_trust.accepted}
+    for (signer, is_trusted), places in found.items():
+        state = validity(None, signer.not_after, cluster.observed_at, soon_days)
+        if state is not None and signer not in of_routes:
+            yield (_expired_trust if is_trusted else _expired_intermediate)(signer, places, *state)
+
+
+def _expired_trust(signer: Signer, places: dict[str, str], _: Severity, words: str) -> Finding:
+    return Finding(
+        title=f"The CA certificate that the doctor trusts {words}",
+        detail=f"It is {signer.name}, from --tlsca or the system. The certificates of the nodes have not expired, but "
+        "every client with this CA certificate refuses them.",
+        subject=Subject("certificate", f"trusted {signer.name}"),
+        nodes=(),
+        evidence=tuple(EvidenceEntry(node, where, "a valid CA certificate", words) for node, where in places.items()),
+        remedies=(Remedy("Replace that CA file with the renewed CA certificate, here and on the clients", ()),),
+        severity=Severity.WARNING,
+    )
+
+
+def _expired_intermediate(signer: Signer, places: dict[str, str], severity: Severity, words: str) -> Finding:
+    return Finding(
+        title=f"The intermediate certificate of {listing(places)} {words}",
+        detail=f"It is {signer.name}. Clients and servers refuse a chain with an expired certificate.",
+        subject=Subject("certificate", f"intermediate {signer.name}"),
+        nodes=tuple(places),
+        evidence=tuple(EvidenceEntry(node, where, "a valid chain", words) for node, where in places.items()),
+        remedies=(
+            Remedy(
+                f"Replace the intermediate certificate in cert_file on {listing(places)} with the renewed one, or "
+                "reissue the certificate. Then restart Symphony there, one node at a time",
+                (),
+            ),
+        ),
+        severity=severity,
+    )
 
 
 def _replaces(entry: PortCertificate, old: Certificate, of: list[tuple[str, PortCertificate]]) -> bool:

@@ -80,7 +80,11 @@ def find_signer(data: bytes, wanted: Signer) -> Signer | None:
     """Return a CA certificate from a PEM file. Only those that contain its key id are parsed: a system has hundreds."""
     key = bytes.fromhex(wanted.key_id)
     candidates = _readable(der for der in _blocks(data) if key in der)
-    return next((signer for signer, _ in candidates if signer.matches(wanted)), None)
+    return max((signer for signer, _ in candidates if signer.matches(wanted)), key=_expiry, default=None)
+
+
+def _expiry(signer: Signer) -> float:
+    return signer.not_after or 0.0
 
 
 def _errors() -> tuple[type[Exception], ...]:
@@ -113,7 +117,8 @@ def _chain(found: x509.Certificate, others: Iterable[bytes]) -> Chain:
     """Follow the issuers through the other certificates, in any order. Those of other CAs do not count."""
     from cryptography import x509  # noqa: PLC0415
 
-    left = list(_readable(others))
+    # of a CA with an old and a renewed certificate, the last one counts
+    left = sorted(_readable(others), key=lambda pair: _expiry(pair[0]))
     signers = [_signer(found) if _is_root(found) else _issuer(found)]
     for at, wanted in enumerate(signers):  # the list grows while it is read
         for pair in [pair for pair in left if pair[0].matches(wanted)]:

@@ -19,6 +19,7 @@ class Ending(StrEnum):
     """the TLS handshake failed"""
     NOT_NATS = "not nats"
     """its first bytes were not a CONNECT"""
+    LOGIN_TIMEOUT = "login timeout"
     OTHER = "other"
 
 

@@ -17,6 +17,11 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
         certificate = entry.certificate.get()
         if not (certificate.not_before or 0.0) <= cluster.observed_at < certificate.not_after:
             return f"its certificate {entry.file or entry.where} has expired or is not valid yet"
+        issuer = certificate.chain.signers[0] if certificate.chain is not None else None
+        own = route_trust(node)
+        is_replaced = own is not None and issuer is not None and any(map(issuer.matches, own.accepted))
+        if issuer and issuer.is_root is False and (issuer.not_after or 0.0) < cluster.observed_at and not is_replaced:
+            return f"the intermediate certificate in {entry.file or entry.where} has expired"
     for each in incomplete_chains(cluster):
         if each.node == node.name and each.on_routes and each.entry in (files or entries):
             if files:

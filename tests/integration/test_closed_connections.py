@@ -61,7 +61,7 @@ async def stay_until_cut(lab: Lab, url: str, name: str = "application") -> None:
     await control.until(lambda: until_closed(client), within=WITHIN)
 
 
-def findings(lab: Lab, codes: str = "LB012,LB013,SV010") -> list[dict[str, Any]]:
+def findings(lab: Lab, codes: str = "LB012,LB013,SV010,SV017") -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = Doctor(lab).run("nats", "--select", codes)[1]["findings"]
     return found
 
@@ -166,3 +166,29 @@ def test_lb013_fault_other_bytes_first(start: Callable[..., Lab], *, tls: bool, 
     if not tls:
         asyncio.run(log_in())
         assert findings(lab) == []
+
+
+def test_sv017_fault_slow_logins(start: Callable[..., Lab]) -> None:
+    """Some clients of an address are too slow. With the timeout of the remedy, the server waits for them."""
+    lab = start(nodes=1)
+    address = ("127.0.0.1", lab.nodes[0].client_port)
+
+    async def be_late(source: str) -> None:
+        for each in [socket.create_connection(address, WITHIN, (source, 0)) for _ in range(5)]:
+            with each, contextlib.suppress(OSError):
+                while each.recv(4096):
+                    pass
+        async with balancer(lab, source) as url:
+            await (await connect(lab, url)).close()
+
+    found = first_found(lab, be_late)
+    assert found["code"] == "SV017"
+    setting = found["remedies"][0]["title"].partition(" set ")[2].partition(" in ")[0]
+    common.edit_nats_config(lab, "node1", "jetstream {", f"authorization {{ {setting} }}\njetstream {{")
+    asyncio.run(lab.restart_node("node1"))
+    with socket.create_connection(address, WITHIN) as late, late.makefile("rb") as lines:
+        assert lines.readline().startswith(b"INFO ")
+        late.settimeout(3)  # longer than the former timeout
+        with pytest.raises(TimeoutError):
+            lines.readline()
+    assert findings(lab) == []

@@ -24,6 +24,7 @@ _ENDINGS = {
     "Read Error": Ending.LEFT,
     "Write Error": Ending.LEFT,
     "Stale Connection": Ending.STALE,
+    "Authentication Timeout": Ending.LOGIN_TIMEOUT,
     "TLS Handshake Failure": Ending.TLS,
 }
 
@@ -72,7 +73,7 @@ def connections(connz: Connz) -> list[ClientConnection]:
         if not is_client or not each.ip or each.start is None or end is None:
             continue
         ending = _ending(each)
-        if each.has_connect or ending in {Ending.TLS, Ending.NOT_NATS}:
+        if each.has_connect or ending in {Ending.TLS, Ending.NOT_NATS, Ending.LOGIN_TIMEOUT}:
             found.append(
                 ClientConnection(
                     each.ip,

@@ -18,14 +18,14 @@ from symphony_doctor.testing import NOW, changed, healthy
 
 from .judging import causes, only, silent, with_log
 
-ROOT = Signer("CN=root", "01", is_root=True)
-INTERMEDIATE = Signer("CN=intermediate", "02", is_root=False)
-OTHER_ROOT = Signer("CN=other", "03", is_root=True)
+ROOT = Signer("CN=root", "01", NOW + 1e9, is_root=True)
+INTERMEDIATE = Signer("CN=intermediate", "02", NOW + 1e9, is_root=False)
+OTHER_ROOT = Signer("CN=other", "03", NOW + 1e9, is_root=True)
 
 
 def alone(issuer: Signer, **more: object) -> Chain:
     """Return the chain of a certificate that came without others."""
-    return replace(Chain((replace(issuer, is_root=None),)), **more)
+    return replace(Chain((replace(issuer, not_after=None, is_root=None),)), **more)
 
 
 DIRECT = alone(ROOT, trusted=ROOT)
@@ -127,6 +127,20 @@ def test_a_known_root_is_another_ca_and_its_routes_are_up() -> None:
 def test_the_gate_sees_an_expired_file_that_the_port_presents_too() -> None:
     cluster = presenting(DIRECT, DIRECT, DIRECT, port=Port.ROUTE, files=((ROOT,),) * 3)
     assert is_refused(replace(cluster, observed_at=NOW + 2e8), "node2")
+
+
+def test_an_expired_intermediate_is_named_and_keeps_the_node_running() -> None:
+    old = replace(WHOLE, signers=(replace(INTERMEDIATE, not_after=NOW - 86_400), *DIRECT.signers))
+    cluster = presenting(WHOLE, old, WHOLE, port=Port.ROUTE, files=((ROOT,),) * 3)
+    assert only("SV003", cluster).title == "The intermediate certificate of node2 expired 1 day ago"
+    assert (is_refused(cluster, "node1"), is_refused(cluster, "node2")) == (False, True)
+
+
+def test_an_expired_ca_of_the_doctor_blames_no_node() -> None:
+    chain = alone(ROOT, trusted=replace(ROOT, not_after=NOW - 86_400))
+    finding = only("SV003", presenting(chain, chain, chain))
+    assert (finding.title, finding.nodes) == ("The CA certificate that the doctor trusts expired 1 day ago", ())
+    assert silent("SV003", presenting(WHOLE, DIRECT, DIRECT))
 
 
 def test_a_chain_is_followed_in_any_order_and_not_through_another_ca() -> None:

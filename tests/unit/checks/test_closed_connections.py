@@ -1,4 +1,4 @@
-"""LB012 and LB013 on snapshots."""
+"""LB012, LB013 and SV017 on snapshots."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def test_lb012_near_miss_many_visitors(longest: float) -> None:
         assert silent("LB012", having(visitors)), seed
 
 
-@pytest.mark.parametrize("code", ["LB012", "LB013"])
+@pytest.mark.parametrize("code", ["LB012", "LB013", "SV017"])
 def test_unknown_connections_are_no_health(code: str) -> None:
     assert "closed connections" in skipped(code, having(None))
 
@@ -157,6 +157,25 @@ def test_lb013_near_miss_health_checks(connections: list[ClientConnection]) -> N
 def test_a_health_check_that_sends_http_is_a_note() -> None:
     cluster = having(attempts(range(0, 200, 5), Ending.NOT_NATS))
     assert [each.severity for each in found("LB013", cluster)] == [Severity.INFO]
+
+
+def test_sv017_absent() -> None:
+    """No login has timed out."""
+    assert silent("SV017", having(idle_cuts()))
+
+
+def test_sv017_needs_no_working_browser() -> None:
+    late = [replace(each, is_websocket=True, lifetime=2) for each in attempts(IRREGULAR, Ending.LOGIN_TIMEOUT)]
+    assert only("SV017", having(late, nodes=1)).title == "Logins from 10.0.0.9 time out after 2 s"
+
+
+@pytest.mark.parametrize(
+    ("times", "logins"), [(range(0, 200, 5), 9), (IRREGULAR, 0), (IRREGULAR, 100)], ids=["check", "scan", "rare"]
+)
+def test_sv017_near_miss_connections_that_send_nothing(times: Iterable[float], logins: int) -> None:
+    """A health check or a port scan holds the port open, or few of many logins are late."""
+    connections = [*attempts(times, Ending.LOGIN_TIMEOUT), *(ended(at, 5) for at in range(logins))]
+    assert silent("SV017", having(connections, nodes=1))
 
 
 def page(numbers: range, **more: str) -> Seen[Connz]:
