@@ -36,7 +36,7 @@ def lab() -> Iterator[Lab]:
     """A cluster of three in a directory that other users may enter, unlike those of pytest."""
     usual = Path(tempfile.gettempdir()).resolve()
     is_open = all(each.stat().st_mode & stat.S_IXOTH for each in (usual, *usual.parents))
-    with tempfile.TemporaryDirectory(dir=usual if is_open else "/tmp") as folder:
+    with tempfile.TemporaryDirectory(dir=usual if is_open else "/tmp") as folder:  # noqa: S108 - its parent
         made = asyncio.run(Lab.create(Path(folder) / "lab", user_accounts=2))
         try:
             yield made
