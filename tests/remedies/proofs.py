@@ -193,6 +193,7 @@ ELSEWHERE: Mapping[str, str] = {
     "RT007 restart": "tests/integration/test_chains.py",
     "SV016 _append": "tests/integration/test_chains.py",
     "SV016 restart": "tests/integration/test_chains.py",
+    "SV017 edit": "tests/integration/test_closed_connections.py",
     "LB012 edit": "tests/integration/test_closed_connections.py",
     "SV006 _files": "tests/integration/test_account_states.py",
     **dict.fromkeys(
