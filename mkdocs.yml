@@ -34,6 +34,7 @@ nav:
       - Options and exit status: options.md
       - Input files and their limits: input.md
       - Troubleshooting: troubleshooting.md
+      - Probe the cluster as a client: probe.md
       - Verify stored messages: verify.md
       - Problems without a known cause: complaints.md
       - Inventory: inventory.md

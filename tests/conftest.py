@@ -110,6 +110,9 @@ _QUICK = (
     # each command once on real servers
     r"test_every_command\.py::",
     r"test_demo\.py::test_demo$",
+    r"test_probe\.py::test_pr00[124]_(absent|fault_(public|the|a_left))",
+    r"test_probe\.py::test_pr003_fault",
+    r"test_probe_oidc\.py::test_pr005_(absent|fault_provider)",
     r"test_fix_actions\.py::test_set_replicas_repairs_undoes",
     r"test_join\.py::test_a_join_that_has_not_made_a_cluster_yet",
     r"test_lab\.py::test_up_break_down",
