@@ -11,8 +11,8 @@ import pytest
 
 CHECK_FILES = sorted((Path(__file__).parents[2] / "checks").rglob("*.py"))
 PURE = {
-    "__future__", "collections", "collections.abc", "datetime", "functools", "itertools", "json", "math", "msgspec",
-    "msgspec.structs", "re", "shlex", "typing", "zlib",
+    "__future__", "bisect", "collections", "collections.abc", "datetime", "enum", "functools", "itertools", "json",
+    "math", "msgspec", "msgspec.structs", "re", "shlex", "statistics", "typing", "zlib",
 }  # fmt: skip
 IMPURE_CALLS = {"open", "print", "input", "exec", "eval", "__import__"}
 
