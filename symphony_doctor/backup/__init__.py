@@ -1,0 +1,1 @@
+"""Backups of a whole cluster: their format, saving, verifying and restoring."""
