@@ -69,6 +69,7 @@ def inventory_lines(
     parts += [f"servers {', '.join(at)}"] if at else []
     who = [] if is_named else [name for name in ("creds", "nkey", "context") if name in said]
     parts += [f"credentials from {each}" for each in who]
+    parts += [f"backups in {loaded_inventory.backups}"] if loaded_inventory.backups and not is_named else []
     parts += [f"{count} {word}{'' if count == 1 else 's'}" for count, word in judged if count]
     profile = f", profile {loaded_inventory.choice.profile}" if loaded_inventory.choice.profile is not None else ""
     taken = "; ".join(parts) or "nothing, because the command line selects the cluster"
@@ -147,6 +148,12 @@ class LoadedInventory(Struct, frozen=True):
         return self.path.parent / Path(written).expanduser()
 
     @property
+    def backups(self) -> Path | None:
+        """Return the full path of the backup directory, which need not exist."""
+        written = self.choice.value("backups")
+        return None if written is None else self.path_of(written).absolute()
+
+    @property
     def judging(self) -> Judging:
         """Return how it wants the cluster to be judged."""
         return Judging(
@@ -204,7 +211,7 @@ def judging_from(loaded_inventory: LoadedInventory | None) -> Judging:
 
 
 class InventoryTargets(Struct, frozen=True):
-    """Targets from an inventory: nodes, servers, UIs, public addresses, load balancers and logs."""
+    """Targets from an inventory: nodes, servers, UIs, public addresses, load balancers, logs and backups."""
 
     directories: tuple[NodeDirectory, ...] = ()
     servers: tuple[Address, ...] = ()
@@ -212,6 +219,7 @@ class InventoryTargets(Struct, frozen=True):
     load_balancers: tuple[Path, ...] = ()
     logs: tuple[LogFile, ...] = ()
     urls: tuple[Endpoint, ...] = ()
+    backups: Path | None = None
 
 
 def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bool = False) -> InventoryTargets:
@@ -254,6 +262,7 @@ def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bo
         ),
         logs=tuple(logs),
         urls=tuple(public_address(each, loaded_inventory.said(at)) for each, at in urls),
+        backups=loaded_inventory.backups,
     )
 
 

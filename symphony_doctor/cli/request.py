@@ -125,6 +125,7 @@ def request_of(
         interval=interval,
         uis=() if offline else taken.uis,
         urls=() if offline else public or taken.urls,
+        backups=taken.backups,
         judging=judging,
         debug_image=debug_pods,
         is_gentle=gentle and not offline,

@@ -88,6 +88,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab"):
     extensions: Annotated[
         tuple[Text, ...], Meta(description="Names of the NATS services of extensions that must respond.")
     ] = ()
+    backups: Annotated[Text | None, Meta(description="Directory of `backup save`, on this machine.")] = None
     thresholds: Annotated[
         dict[str, dict[str, Number]],
         Meta(description="Thresholds of checks by code and name; `checks explain CODE` lists them."),
@@ -300,6 +301,9 @@ class Choice(Struct, frozen=True):
         """Return the table that a field is taken from."""
         own, path = self._tables[-1]
         together = next((group for group in _GROUPS if name in group), (name,))
+        if name == "backups":
+            # a profile with its own nodes is another cluster, whose backups must not mix with these
+            together = (name, "nodes", "servers", "context")
         return (own, path) if any(getattr(own, each) for each in together) else self._tables[0]
 
 

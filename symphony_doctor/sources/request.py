@@ -84,6 +84,8 @@ class Request(Struct, frozen=True):
     """``None`` for Symphony's own buckets, while they are small"""
     urls: tuple[Endpoint, ...] = ()
     """the public addresses of the cluster"""
+    backups: Path | None = None
+    """the inventory's backup directory; ``None`` also if the command line selects the cluster"""
     walks_paths: bool = True
     """connect as clients do; only a diagnosis needs that"""
     outline: Callable[[Sequence[Observation]], Cluster] | None = None
