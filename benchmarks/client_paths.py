@@ -19,7 +19,7 @@ from pathlib import Path
 
 import trustme
 
-from benchmarks._paired import alternate, milliseconds, print_ratio, quartiles
+from benchmarks._paired import alternate, milliseconds, print_ratio, quartiles, usage
 from symphony_doctor.lab.cluster import Lab
 
 ROUNDS = 21
@@ -50,8 +50,8 @@ async def _relay(ports: dict[bytes, int], reader: asyncio.StreamReader, writer: 
     await asyncio.gather(copy(reader, to_node), copy(from_node, writer))
 
 
-async def measure(root: Path, rounds: int) -> dict[str, list[float]]:
-    """Return the seconds of each command."""
+async def measure(root: Path, rounds: int) -> dict[str, dict[str, list[float]]]:
+    """Return the seconds of each command, and its CPU seconds: other load changes those less."""
     authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("localhost").configure_cert(context)
     authority.cert_pem.write_to_path(root / "ca.pem")
@@ -77,19 +77,23 @@ async def measure(root: Path, rounds: int) -> dict[str, list[float]]:
             )
             passed = {each["code"] for each in json.loads(report)["checks"] if each["status"] == "passed"}
             assert passed >= {"LB005", "LB006", "LB007", "UI003"}, "a path was not walked to its end"
-            return await asyncio.to_thread(alternate, commands, rounds)
+            used: dict[str, list[float]] = {name: [] for name in commands}
+            for name in [*commands] * rounds:
+                used[name].append((await asyncio.to_thread(usage, commands[name]))[0])
+            return {"CPU seconds": used, "seconds": await asyncio.to_thread(alternate, commands, rounds)}
 
 
 def main(rounds: int) -> None:
     """Print the times, and the seconds that the connections add in each round."""
     with tempfile.TemporaryDirectory() as folder:
-        seconds = asyncio.run(measure(Path(folder), rounds))
-    for name, times in seconds.items():
-        print(f"{name:28}{milliseconds(times)}")
-    base = seconds.pop("no connections")
-    for name, times in seconds.items():
-        added = quartiles([one - other for one, other in zip(times, base, strict=True)])
-        print_ratio(f"seconds added, {name}", added, most=MOST_SECONDS)
+        measured = asyncio.run(measure(Path(folder), rounds))
+    for unit, seconds in measured.items():
+        for name, times in seconds.items():
+            print(f"{name:28}{milliseconds(times)}")
+        base = seconds.pop("no connections")
+        for name, times in seconds.items():
+            added = quartiles([one - other for one, other in zip(times, base, strict=True)])
+            print_ratio(f"{unit} added, {name}", added, most=MOST_SECONDS)
 
 
 if __name__ == "__main__":

@@ -177,14 +177,14 @@ def _bypass(cluster: Cluster) -> Iterator[Finding]:
         direct = [url for url in urls if url.rpartition(":")[2] in ports and f"//{url}" not in path.url]
         if direct and path.url.startswith("wss:"):
             nodes = tuple(node.name for node in cluster.nodes)
-            change = "set no_advertise: true in the cluster block, if all clients use the load balancer"
             yield Finding(
                 title="The servers hand browsers addresses that bypass the load balancer",
-                detail="A browser that loses its connection tries them in vain, and reconnects later.",
+                detail="A browser that loses its connection tries them in vain, and reconnects later. "
+                "If all clients use the load balancer, set no_advertise: true in the cluster block of nats.config.",
                 subject=Subject("setting", "nats.config/cluster.no_advertise"),
                 nodes=nodes,
                 evidence=(EvidenceEntry("cluster", f"connect_urls of {path.url}", "none", listing(direct)),),
-                remedies=(edit("nats.config", nodes, change, setting=SettingChange("cluster.no_advertise")),),
+                remedies=(),
                 severity=Severity.INFO,
                 is_independent=True,
             )

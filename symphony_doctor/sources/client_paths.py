@@ -199,7 +199,8 @@ def public_context(tls: Tls) -> ssl.SSLContext:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     folder = ssl.get_default_verify_paths().capath
     # OpenSSL reads from a folder only the CA that it needs; the file with all of them takes a tenth of a second
-    if folder and "SSL_CERT_FILE" not in os.environ and _has_hashed_names(folder):
+    is_usual = os.environ.get("SSL_CERT_FILE") in {None, f"{folder}/ca-certificates.crt"}
+    if folder and is_usual and _has_hashed_names(folder):
         context.load_verify_locations(capath=folder)
     else:
         context.load_default_certs()
