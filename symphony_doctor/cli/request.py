@@ -130,7 +130,7 @@ def request_of(
         debug_image=debug_pods,
         is_gentle=gentle and not offline,
         uses_seeds=not no_seeds,
-        options=_words(options),
+        options=_words(options | {"load-balancer": load_balancers}),
         repeated=None if servers or bundles else _words(options | _in_full(options, logs)),
         is_named=is_named or inventory is not None or profile is not None,
     )

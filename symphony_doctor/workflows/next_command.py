@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.keys import has_system_key
@@ -10,6 +12,7 @@ from symphony_doctor.model.report import Report
 from symphony_doctor.sources.request import Request
 
 _RUN = ("symphony-doctor", "run")
+_OF_LOAD_BALANCER = frozenset({"--url", "--load-balancer"})
 
 
 def next_command(report: Report, cluster: Cluster, request: Request) -> tuple[str, ...]:
@@ -38,7 +41,12 @@ def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
     if not request.uses_seeds or request.bundles or not has_system_key(cluster, or_operator=True):
         return ()
     # nothing else is needed where the node of this machine has the seed
-    return ("symphony-doctor", "credentials", *(request.options if request.is_named else ()))
+    return ("symphony-doctor", "credentials", *(_to_reach_nodes(request.options) if request.is_named else ()))
+
+
+def _to_reach_nodes(options: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the options without those on the load balancer, which `credentials` does not have."""
+    return tuple(word for before, word in pairwise(("", *options)) if _OF_LOAD_BALANCER.isdisjoint((before, word)))
 
 
 def _has_other_hosts(cluster: Cluster, request: Request) -> bool:
