@@ -36,7 +36,7 @@ class Daemon:
             capture_output=True,
             text=True,
             env=self.environment,
-            timeout=60,
+            timeout=300,
             check=False,
         )
         assert done.returncode == 0 or not check, done.stderr

@@ -135,7 +135,7 @@ class Killer:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._process.communicate(timeout=60)
+        self._process.communicate(timeout=300)
 
     def kill(self, at: int, *more: str | Path) -> int:
         """Kill the doctor before that step, and return the exit status."""

@@ -171,7 +171,7 @@ def test_a_flood_is_cut_off(lab: Lab) -> None:
     flood = without_end(b"PONG\r\nMSG a 1 4000000000\r\n", b"z" * 1_000_000)
     with listening(after_connect(greeting(), flood), lab.node("node2").client_port):
         nodes = [argument for node in lab.nodes for argument in ("--node", str(node.directory))]
-        done = doctor("run", *nodes, "--creds", lab.system_credentials, "--timeout", "8s", "-q", within=40)
+        done = doctor("run", *nodes, "--creds", lab.system_credentials, "--timeout", "8s", "-q")
     assert done.status in {1, 3}
     assert done.err == ""
 

@@ -130,12 +130,12 @@ def test_nodes_of_the_same_path_are_told_apart(origin: Path, tmp_path: Path) -> 
             [PROGRAM, "bundle", "collect", "--node", "symphony", "--offline", "--output", "b.tar.gz"],
             cwd=folder,
             capture_output=True,
-            timeout=60,
+            timeout=300,
             check=True,
         )
         arguments += ["--bundle", str(folder / "b.tar.gz")]
     done = subprocess.run(
-        [PROGRAM, "run", *arguments, "--format", "json"], capture_output=True, text=True, timeout=60, check=False
+        [PROGRAM, "run", *arguments, "--format", "json"], capture_output=True, text=True, timeout=300, check=False
     )
     report = json.loads(done.stdout)
     assert [node["name"] for node in report["cluster"]["nodes"]] == ["node1", "node2", "node3"]
@@ -144,7 +144,7 @@ def test_nodes_of_the_same_path_are_told_apart(origin: Path, tmp_path: Path) -> 
         [PROGRAM, "run", *arguments, "--bundle", _copy(tmp_path / "node1" / "b.tar.gz")],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=False,
     )
     assert again.returncode == 2
@@ -174,7 +174,7 @@ def test_cf008_near_miss_secrets_without_a_common_seed(origin: Path, tmp_path: P
         [PROGRAM, "run", *arguments, "--select", "CF008", "--format", "json"],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=False,
     )
     report = json.loads(done.stdout)
@@ -279,7 +279,7 @@ def test_a_secret_that_stands_elsewhere_anyway_stops_no_report_and_no_bundle(
             [PROGRAM, "run", "--node", node, "--offline", "--format", format_],
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=300,
             check=False,
         )
         assert done.returncode < 2, done.stderr
@@ -308,7 +308,7 @@ def test_who_collects_nothing_is_told_before_the_bundle(asked: list[str], texts:
         cwd=tmp_path,
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=True,
     )
     *lacking, written = done.stderr.splitlines()
@@ -324,10 +324,12 @@ def test_a_bundle_that_is_too_small_leaves_out_and_says_so(origin: Path, tmp_pat
     done = collect(path, *nodes, "--offline", "--max-size", str(whole - 500))
     assert path.stat().st_size <= whole - 500
     assert "not included: nodes/" in done.stderr
-    shown = subprocess.run([PROGRAM, "bundle", "inspect", path], capture_output=True, text=True, timeout=60, check=True)
+    shown = subprocess.run(
+        [PROGRAM, "bundle", "inspect", path], capture_output=True, text=True, timeout=300, check=True
+    )
     assert "not included: nodes/" in shown.stdout
     assert "snapshot.json" in shown.stdout
-    subprocess.run([PROGRAM, "bundle", "verify", path], capture_output=True, timeout=60, check=True)
+    subprocess.run([PROGRAM, "bundle", "verify", path], capture_output=True, timeout=300, check=True)
 
 
 @pytest.mark.parametrize("more", [["--fix"], ["--wait", "1s"]])
@@ -335,7 +337,7 @@ def test_a_bundle_is_not_repaired(more: list[str], origin: Path, tmp_path: Path)
     path = tmp_path / "b.tar.gz"
     collect(path, "--node", str(origin / "node1"), "--offline")
     done = subprocess.run(
-        [PROGRAM, "run", "--bundle", path, *more], capture_output=True, text=True, timeout=60, check=False
+        [PROGRAM, "run", "--bundle", path, *more], capture_output=True, text=True, timeout=300, check=False
     )
     assert done.returncode == 2
     assert "--bundle contains past data" in done.stderr

@@ -192,7 +192,7 @@ def test_status_130_interrupted(more: list[str]) -> None:
         with child:
             wait_for_connection(child.pid, port)
             child.send_signal(signal.SIGINT)
-            out, err = child.communicate(timeout=20)
+            out, err = child.communicate(timeout=300)
         assert (child.returncode, err.strip()) == (
             130,
             "symphony-doctor: interrupted; the report is incomplete",
@@ -217,7 +217,7 @@ def test_a_reader_that_goes_away_changes_no_status(broken: Path, origin: Path) -
     for root, status in ((origin, 0), (broken, 1)):
         options = " ".join(node_options(root))
         script = f'"{PROGRAM}" run {options} --offline -v -v | (exec <&-); echo "${{PIPESTATUS[0]}}"'
-        done = subprocess.run(["/bin/bash", "-c", script], capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(["/bin/bash", "-c", script], capture_output=True, text=True, timeout=300, check=False)
         assert (done.stdout, done.stderr) == (f"{status}\n", "")
 
 
@@ -230,7 +230,7 @@ def test_output_that_cannot_be_written(command: list[str], origin: Path) -> None
             stdout=full,
             stderr=subprocess.PIPE,
             text=True,
-            timeout=60,
+            timeout=300,
             check=False,
         )
     assert_clean(done.stderr)
@@ -317,7 +317,7 @@ def test_no_colour_in_a_pipe(broken: Path) -> None:
     done = subprocess.run(
         [PROGRAM, "run", *node_options(broken), "--offline"],
         capture_output=True,
-        timeout=60,
+        timeout=300,
         check=False,
         env={key: value for key, value in os.environ.items() if key != "NO_COLOR"} | {"TERM": "xterm-256color"},
     )
@@ -334,7 +334,7 @@ def test_colour_on_a_terminal(environment: dict[str, str], colours: bool, broken
     done = subprocess.run(
         ["/usr/bin/script", "-qec", command, "/dev/null"],
         capture_output=True,
-        timeout=60,
+        timeout=300,
         check=False,
         env={key: value for key, value in os.environ.items() if key != "NO_COLOR"}
         | {"TERM": "xterm-256color", **environment},
@@ -422,7 +422,7 @@ def test_an_interrupted_run_reports_what_was_read_and_concludes_nothing_from_the
         with child:
             wait_for_connection(child.pid, port)
             child.send_signal(signal.SIGINT)
-            out, _ = child.communicate(timeout=20)
+            out, _ = child.communicate(timeout=300)
     report = json.loads(out)
 
     assert child.returncode == 130

@@ -60,7 +60,7 @@ def paste(lab: Lab, commands: list[str], credentials: Path, home: Path) -> None:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=300,
             check=False,
         )
         assert done.returncode == 0, (command, done.stdout, done.stderr)

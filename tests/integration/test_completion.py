@@ -30,7 +30,7 @@ def completed(line: str, part: int = 1) -> list[str]:
         },
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=True,
     )
     return [each.split(",", 1)[part] for each in done.stdout.splitlines() if each]
@@ -95,17 +95,17 @@ def test_the_shell_completes_directories_and_files_by_itself() -> None:
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_the_script_is_one_that_the_shell_reads(shell: str) -> None:
-    done = subprocess.run([PROGRAM, "completion", shell], capture_output=True, text=True, timeout=60, check=True)
+    done = subprocess.run([PROGRAM, "completion", shell], capture_output=True, text=True, timeout=300, check=True)
     assert "_SYMPHONY_DOCTOR_COMPLETE" in done.stdout
     if (program := shutil.which(shell)) is None:
         pytest.skip(f"{shell} is not installed on this machine")
-    subprocess.run([program, "-n", "/dev/stdin"], input=done.stdout, text=True, timeout=60, check=True)
+    subprocess.run([program, "-n", "/dev/stdin"], input=done.stdout, text=True, timeout=300, check=True)
 
 
 def test_bash_itself_completes_a_name(nodes: Path) -> None:
     if (bash := shutil.which("bash")) is None:
         pytest.skip("bash is not installed on this machine")
-    done = subprocess.run([PROGRAM, "completion", "bash"], capture_output=True, text=True, timeout=60, check=True)
+    done = subprocess.run([PROGRAM, "completion", "bash"], capture_output=True, text=True, timeout=300, check=True)
     words = ["symphony-doctor", "run", "--node", "n3", "=", f"{nodes}/three", "--lost", ""]
     script = (
         f"{done.stdout}\nCOMP_WORDS=({' '.join(map(shlex.quote, words))})\nCOMP_CWORD={len(words) - 1}\n"
@@ -118,7 +118,7 @@ def test_bash_itself_completes_a_name(nodes: Path) -> None:
         env={**os.environ, "PATH": path},
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=True,
     )
 

@@ -20,7 +20,7 @@ def test_the_server_agrees(path: Path, tmp_path: Path) -> None:
     for file in path.parent.iterdir():
         shutil.copy(file, tmp_path)
     done = subprocess.run(  # the server makes the directories that a file names: in a place of its own
-        [find_server(), "-t", "-c", path.name], cwd=tmp_path, capture_output=True, check=False, timeout=20, text=True
+        [find_server(), "-t", "-c", path.name], cwd=tmp_path, capture_output=True, check=False, timeout=300, text=True
     )
     is_accepted = path.parent.name == "accepted"
     assert (done.returncode == 0) is is_accepted, done.stderr

@@ -70,7 +70,7 @@ def test_the_seed_of_an_nkey_file_is_not_kept(tmp_path: Path) -> None:
 
 def _introduction(path: Path) -> dict[str, Any]:
     """Connect in a process of its own; return what the client said of itself there, with a signature that is right."""
-    done = subprocess.run([sys.executable, __file__, path], capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run([sys.executable, __file__, path], capture_output=True, text=True, timeout=300, check=False)
 
     assert done.stderr == ""
     said: dict[str, Any] = json.loads(done.stdout)

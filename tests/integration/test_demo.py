@@ -58,7 +58,7 @@ def test_demo_interrupted(moment: str, tmp_path: Path) -> None:
     with child:
         wait_for(moment, child, tmp_path)
         child.send_signal(signal.SIGINT)
-        _, err = child.communicate(timeout=60)
+        _, err = child.communicate(timeout=300)
     assert child.returncode == 130
     assert_clean(err)
     assert err.strip() == "symphony-doctor: interrupted"

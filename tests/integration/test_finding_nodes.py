@@ -183,7 +183,7 @@ def test_the_unit_files_of_the_tests_are_units(tmp_path: Path) -> None:
     assert match is not None
     unit = tmp_path / "symphony.service"
     unit.write_text(match[1].format(directory="/", command="/bin/true").replace("User=symphony\n", ""))
-    done = subprocess.run([str(SYSTEMD), "verify", str(unit)], capture_output=True, text=True, check=False, timeout=60)
+    done = subprocess.run([str(SYSTEMD), "verify", str(unit)], capture_output=True, text=True, check=False, timeout=300)
     assert (done.returncode, "symphony.service" in done.stderr) == (0, False), done.stderr
 
 

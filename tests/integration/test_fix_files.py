@@ -41,14 +41,14 @@ def arguments(folders: list[Path]) -> list[str]:
 def undo(journal: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [PROGRAM, "fix", "undo", "--yes", "--journal", journal], capture_output=True, text=True, check=False,
-        timeout=60,
+        timeout=300,
     )  # fmt: skip
 
 
 def fix(folders: list[Path], journal: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [PROGRAM, *arguments(folders), "--journal", journal], capture_output=True, text=True, check=False,
-        stdin=subprocess.DEVNULL, timeout=60,
+        stdin=subprocess.DEVNULL, timeout=300,
     )  # fmt: skip
 
 

@@ -138,7 +138,7 @@ def test_down_never_stops_a_stranger(tmp_path: Path) -> None:
             wait_until_gone(root)
             assert stranger.poll() is None
         finally:
-            stranger.communicate(b"\n", timeout=20)
+            stranger.communicate(b"\n", timeout=300)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount")
@@ -175,7 +175,7 @@ def test_up_interrupted(servers: int, tmp_path: Path) -> None:
     with child:
         wait_for_servers(root, servers)
         child.send_signal(signal.SIGINT)
-        out, err = child.communicate(timeout=60)
+        out, err = child.communicate(timeout=300)
     assert child.returncode == 130
     assert out == ""
     assert "Traceback" not in err

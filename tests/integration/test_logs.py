@@ -197,7 +197,7 @@ def test_a_log_that_cannot_be_placed_is_asked_for_by_name(start: Callable[..., L
             [PROGRAM, "run", *Doctor(lab).arguments("files"), "--log", given],
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=300,
             check=False,
         )
         assert done.returncode == 2

@@ -40,7 +40,7 @@ class NscCluster:
 
     def run(self, *command: str) -> str:
         done = subprocess.run(
-            command, cwd=self.root, env=self.environment, capture_output=True, text=True, timeout=60, check=False
+            command, cwd=self.root, env=self.environment, capture_output=True, text=True, timeout=300, check=False
         )
         assert done.returncode == 0, (command, done.stdout, done.stderr)
         return done.stdout

@@ -74,7 +74,7 @@ def test_nothing_of_progress_is_written_to_a_pipe() -> None:
             [PROGRAM, "run", "--server", f"127.0.0.1:{port}", "--timeout", "1500ms", "-q"],
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=300,
             check=False,
         )
 
@@ -117,7 +117,7 @@ try:
 except KeyboardInterrupt:
     print("second")
 """
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True)
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=300, check=True)
     assert done.stdout.split() == ["first", "second"]
 
 

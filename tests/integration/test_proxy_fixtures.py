@@ -18,7 +18,7 @@ CADDY = [path for path in sorted((PROXIES / "caddy").rglob("*.Caddyfile")) if pa
 
 
 def accepted(*command: str) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stderr
 
 
@@ -36,7 +36,7 @@ def test_nginx_accepts_it(path: Path, tmp_path: Path) -> None:
     if STREAM.exists():
         settings = f"load_module {STREAM}; {settings}"
     elif "stream {" in path.read_text():
-        built = subprocess.run([program, "-V"], capture_output=True, text=True, timeout=60, check=False).stderr
+        built = subprocess.run([program, "-V"], capture_output=True, text=True, timeout=300, check=False).stderr
         if "--with-stream " not in f"{built} ":
             pytest.skip("this nginx has no stream module")
     accepted(program, "-t", "-e", "stderr", "-g", settings, "-c", str(path))

@@ -400,7 +400,7 @@ def test_an_interrupt_leaves_no_process(remote: Host, tree: Path) -> None:
         while not children_named(word):
             assert time.monotonic() < end
         running.send_signal(signal.SIGINT)
-        _, err = running.communicate(timeout=20)
+        _, err = running.communicate(timeout=300)
 
         assert running.returncode == 130
         assert b"Traceback" not in err

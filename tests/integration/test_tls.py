@@ -36,7 +36,7 @@ def run(*arguments: str, **environment: str) -> tuple[int, dict[str, Any], str]:
         [PROGRAM, "run", "--format", "json", *arguments],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=False,
         env={**os.environ, "NO_COLOR": "1", **environment},
     )

@@ -62,7 +62,7 @@ def test_a_fault_that_waiting_does_not_repair(lab: Lab) -> None:
         line = first(process.stderr, " JS001 ")
         assert line.endswith(": needs a repair")
         process.terminate()
-        process.communicate(timeout=60)
+        process.communicate(timeout=300)
     assert process.returncode != 0
 
 

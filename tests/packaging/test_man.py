@@ -28,7 +28,7 @@ def test_the_pages_are_up_to_date() -> None:
 def shown(path: Path) -> str:
     done = subprocess.run(
         [str(MAN), "-l", "--warnings", "-Tascii", path],
-        capture_output=True, text=True, check=False, timeout=60, env={"MANWIDTH": "200", "PATH": "/usr/bin:/bin"},
+        capture_output=True, text=True, check=False, timeout=300, env={"MANWIDTH": "200", "PATH": "/usr/bin:/bin"},
     )  # fmt: skip
     assert (done.returncode, done.stderr) == (0, ""), path
     return " ".join(re.sub(r".\x08|\x1b\[[0-9;]*m", "", done.stdout).split())

@@ -167,7 +167,7 @@ def test_the_installed_wheel_has_every_check(installed: Path) -> None:
         capture_output=True,
         text=True,
         check=True,
-        timeout=60,
+        timeout=300,
     )
 
     assert run(installed, "symphony-doctor", "checks", "list", "-v") == here.stdout

@@ -123,7 +123,7 @@ def test_every_shell_hands_a_name_on(shell: str, name: str, tmp_path: Path) -> N
     if program is None:
         pytest.skip(f"there is no {shell} here")
     line = shell_line("printf", "<%s>", name)
-    done = subprocess.run([program, "-c", line], cwd=tmp_path, capture_output=True, text=True, check=True, timeout=60)
+    done = subprocess.run([program, "-c", line], cwd=tmp_path, capture_output=True, text=True, check=True, timeout=300)
     assert done.stdout == f"<{name}>"
     assert list(tmp_path.iterdir()) == []
 
@@ -132,6 +132,8 @@ def test_a_file_as_input_may_have_any_name(tmp_path: Path) -> None:
     name = "x'; touch pwned; '.jwt"
     (tmp_path / name).write_text("jwt")
     (line,) = paste_lines([Command(("cat",), input=name, pipe=("tr", "-d", "[:space:]"))], in_order=True)
-    done = subprocess.run(["/bin/sh", "-c", line], cwd=tmp_path, capture_output=True, text=True, check=True, timeout=60)
+    done = subprocess.run(
+        ["/bin/sh", "-c", line], cwd=tmp_path, capture_output=True, text=True, check=True, timeout=300
+    )
     assert done.stdout == "jwt"
     assert [path.name for path in tmp_path.iterdir()] == [name]

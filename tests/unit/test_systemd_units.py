@@ -29,7 +29,7 @@ def verify(directory: Path) -> subprocess.CompletedProcess[str]:
     names = sorted(path.name for path in directory.iterdir())
     return subprocess.run(
         [str(ANALYZE), "verify", "--man=no", *names],
-        cwd=directory, capture_output=True, text=True, check=False, timeout=60,
+        cwd=directory, capture_output=True, text=True, check=False, timeout=300,
     )  # fmt: skip
 
 

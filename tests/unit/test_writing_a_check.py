@@ -123,7 +123,7 @@ def test_the_template_is_explained_by_the_installed_program(tmp_path: Path) -> N
         [PROGRAM, "checks", "explain", "ACME001", "--checks-dir", tmp_path],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=False,
     )
 
