@@ -1,0 +1,258 @@
+"""The manifest of a backup, and the names in a backup directory. A manifest is untrusted input."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator
+from datetime import datetime
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+from msgspec import Meta, Struct
+
+from symphony_doctor.errors import InputError
+
+KIND: Final = "symphony-doctor backup"
+FORMAT: Final = 1
+CONSISTENCY: Final = "Each stream is consistent in itself. The streams are not consistent with each other."
+
+MANIFEST: Final = "manifest.json"
+CHECKSUM: Final = "manifest.sha256"
+"""The digest of the manifest, as ``sha256sum`` prints it."""
+
+LIMIT: Final = 256 * 1024 * 1024
+"""Bytes of the largest manifest."""
+
+PARTIAL: Final = ".partial"
+"""The suffix of a backup that is running or was interrupted."""
+
+INCOMPLETE: Final = ".incomplete"
+"""The suffix of a backup that ended without some of its parts."""
+
+WHOLE_NAME: Final = re.compile(r"\d{8}T\d{6}Z(-\d+)?")
+
+_PART: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,199}")
+_NOT_IN_NAMES: Final = re.compile(r"[ \t\r\n\f.*>/\\]")
+"""The characters that the server refuses in names. They would change the subject of a request."""
+
+_Count = Annotated[int, Meta(ge=0)]
+_Time = Annotated[datetime, Meta(tz=True)]
+
+
+class BadBackupError(InputError):
+    """A backup that is damaged, unfinished, of a newer format, or not a backup."""
+
+
+class SavedFile(Struct, frozen=True):
+    """A file of the backup. ``path`` is relative to the backup's folder."""
+
+    path: str
+    size: _Count
+    sha256: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
+
+
+class SavedConsumer(Struct, frozen=True):
+    """A durable consumer, with its stream sequences from just before the snapshot of its stream.
+
+    The archive can have a later position. Before NATS 2.15 it lacks the consumers that are in memory, and those that
+    have no replica on the stream's leader.
+    """
+
+    name: str
+    config: dict[str, Any]
+    acknowledged: _Count
+    delivered: _Count
+    created: str = ""
+    pending: _Count = 0
+    """messages that were delivered and not acknowledged"""
+    deliveries: _Count = 0
+    """the consumer's own sequence, which also counts redeliveries"""
+
+
+class SavedStream(Struct, frozen=True):
+    """A stream at the start of its snapshot. If clients were writing, the archive can also have later messages.
+
+    ``method`` is ``snapshot`` for an archive of the server, and ``messages`` for one that the doctor wrote in the
+    format of NATS 2.15, because the server cannot back up memory. ``definition`` is a mirror in memory, without files.
+    """
+
+    account: str
+    name: str
+    config: dict[str, Any]
+    messages: _Count
+    bytes: _Count
+    first_seq: _Count
+    last_seq: _Count
+    saved_at: _Time
+    method: Literal["snapshot", "messages", "definition"] = "snapshot"
+    created: str = ""
+    consumers: tuple[SavedConsumer, ...] = ()
+    meta: SavedFile | None = None
+    """backup.json"""
+    archive: SavedFile | None = None
+    """stream.tar.s2, or stream.arc.s2, which needs NATS 2.15"""
+    fingerprint: str = ""
+    """equal for equal states; empty if the stream changed during its snapshot, so that the counts are not exact"""
+    is_linked: bool = False
+    """its files are hard links to those of an earlier backup"""
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """Return account and name."""
+        return self.account, self.name
+
+    @property
+    def files(self) -> tuple[SavedFile, ...]:
+        """Return its files."""
+        return tuple(each for each in (self.meta, self.archive) if each is not None)
+
+
+class SavedAccount(Struct, frozen=True):
+    """An account, by its public key, with its JWT."""
+
+    id: str
+    name: str = ""
+    jwt: SavedFile | None = None
+
+
+class NodeFile(Struct, frozen=True):
+    """A configuration file. ``member`` is the name of the original in the identity, ``origin`` its path on the node."""
+
+    role: Literal["nats.config", "symphony.config", "include", "tls"]
+    origin: str
+    member: str
+    redacted: SavedFile | None = None
+    """a copy without secrets"""
+
+
+class SavedNode(Struct, frozen=True):
+    """A node. It has no files if they could not be reached."""
+
+    name: str
+    version: str = ""
+    files: tuple[NodeFile, ...] = ()
+    directory: str = ""
+    resolver_directory: str = ""
+
+
+class SavedIdentity(Struct, frozen=True):
+    """The configuration files with their secrets: a tar archive, encrypted with age."""
+
+    file: SavedFile
+    recipients: tuple[str, ...] = ()
+    """empty for a passphrase"""
+
+
+class Omission(Struct, frozen=True):
+    """A part that could not be saved: a stream, all streams of an account, or the account's JWT."""
+
+    account: str
+    stream: str
+    reason: str
+
+
+class Manifest(Struct, frozen=True, kw_only=True):
+    """The contents of a backup. Messages acknowledged before ``started_at`` are in it."""
+
+    kind: str = KIND
+    format: int = FORMAT
+    consistency: str = CONSISTENCY
+    doctor_version: str = ""
+    started_at: _Time
+    finished_at: _Time
+    cluster: str = ""
+    operators: tuple[str, ...] = ()
+    """public keys; with ``system_account`` they identify the installation"""
+    system_account: str = ""
+    identity: SavedIdentity | None = None
+    missing: tuple[Omission, ...] = ()
+    warnings: tuple[str, ...] = ()
+    nodes: tuple[SavedNode, ...] = ()
+    accounts: tuple[SavedAccount, ...] = ()
+    streams: tuple[SavedStream, ...] = ()
+
+    @property
+    def is_whole(self) -> bool:
+        """Tell whether it has every stream and every account."""
+        return not self.missing
+
+    def files(self) -> Iterator[SavedFile]:
+        """Yield every file but the manifest and its checksum."""
+        if self.identity is not None:
+            yield self.identity.file
+        yield from (each.redacted for node in self.nodes for each in node.files if each.redacted is not None)
+        yield from (each.jwt for each in self.accounts if each.jwt is not None)
+        yield from (each for stream in self.streams for each in stream.files)
+
+
+class _Head(Struct):
+    kind: str
+    format: int
+
+
+def safe_name(name: str, *, is_ambiguous: bool = False) -> str:
+    """Return a file name for a name from the cluster: the name itself if it is plain, else one with a digest."""
+    if re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,99}", name) and not is_ambiguous:
+        return name
+    plain = re.sub(r"[^A-Za-z0-9_]", "_", name)[:60] or "_"
+    return f"{plain}.{hashlib.sha256(name.encode('utf-8', 'replace')).hexdigest()[:16]}"
+
+
+def is_safe_path(path: str) -> bool:
+    """Tell whether a relative path consists of plain names, so that it cannot leave its directory."""
+    return all(_PART.fullmatch(part) for part in path.split("/"))
+
+
+def checksum_of(content: bytes) -> bytes:
+    """Return the content of the checksum file for a manifest."""
+    return f"{hashlib.sha256(content).hexdigest()}  {MANIFEST}\n".encode()
+
+
+def write_manifest(manifest: Manifest) -> bytes:
+    """Encode a manifest."""
+    return msgspec.json.format(msgspec.json.encode(manifest), indent=1) + b"\n"
+
+
+def read_manifest(content: bytes, checksum: bytes | None, file: str) -> Manifest:
+    """Decode and check a manifest. ``checksum`` is ``None`` if its file is missing. Raises ``BadBackupError``."""
+    try:
+        head = msgspec.json.decode(content, type=_Head)
+        if head.kind != KIND or head.format < 1:
+            raise BadBackupError(f"{file} is not the manifest of a backup of symphony-doctor")
+        if head.format > FORMAT:
+            raise BadBackupError(
+                f"{file} has format {head.format}; this version reads format {FORMAT}. Upgrade symphony-doctor"
+            )
+        manifest = msgspec.json.decode(content, type=Manifest)
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise BadBackupError(f"{file} is damaged or is not the manifest of a backup: {error}") from None
+    if checksum != checksum_of(content):
+        raise BadBackupError(f"{file} is damaged: {CHECKSUM} {'is missing' if checksum is None else 'does not match'}")
+    if problem := next(_problems(manifest), ""):
+        raise BadBackupError(f"{file} is not valid: {problem}")
+    return manifest
+
+
+def _problems(manifest: Manifest) -> Iterator[str]:
+    paths = [each.path for each in manifest.files()]
+    members = [each.member for node in manifest.nodes for each in node.files]
+    yield from (f"path {each!r} is not a plain relative path" for each in (*paths, *members) if not is_safe_path(each))
+    accounts = {each.id for each in manifest.accounts}
+    for what, distinct, listed in (
+        ("a file", {*paths}, paths),
+        ("an account", accounts, manifest.accounts),
+        ("a stream", {each.key for each in manifest.streams}, manifest.streams),
+    ):
+        if len(distinct) < len(listed):
+            yield f"it lists {what} twice"
+    names = [*accounts, *(each.name for each in manifest.streams)]
+    names += [each.name for stream in manifest.streams for each in stream.consumers]
+    yield from (f"{each!r} is not a valid name" for each in names if not each or _NOT_IN_NAMES.search(each))
+    for stream in manifest.streams:
+        if stream.account not in accounts:
+            yield f"it does not list the account of stream {stream.name!r}"
+        if stream.config.get("name") != stream.name:
+            yield f"stream {stream.name!r} has the configuration of another stream"
+        if len(stream.files) != (0 if stream.method == "definition" else 2):
+            yield f"it does not list the files of stream {stream.name!r}"
