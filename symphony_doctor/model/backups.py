@@ -1,0 +1,58 @@
+"""The backups in the directory that the inventory names, as their manifests describe them."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+
+from msgspec import Struct
+
+from symphony_doctor.model.evidence import Missing
+
+
+class BackupSummary(Struct, frozen=True):
+    """One backup. It has what was acknowledged before ``started_at``, in Unix seconds.
+
+    ``system_account`` is the public key that identifies its cluster; it is empty if unknown.
+    """
+
+    folder: str
+    started_at: float
+    system_account: str = ""
+    damage: Missing | None = None
+    """why its manifest cannot be used"""
+
+
+class StreamBackup(Struct, frozen=True, gc=False):
+    """A stream in a backup. ``account`` is a public key; ``account_name`` is empty unless it is unique there."""
+
+    account: str
+    name: str
+    account_name: str
+    folder: str
+    started_at: float
+
+
+class Backups(Struct, frozen=True):
+    """The contents of a backup directory, from the newest backup to the oldest."""
+
+    directory: str
+    exists: bool = True
+    complete: tuple[BackupSummary, ...] = ()
+    """the backups that have every stream, also those of other clusters"""
+    unusable: tuple[BackupSummary, ...] = ()
+    """the backups that are running, were interrupted, lack streams, or have a damaged manifest"""
+    streams: tuple[StreamBackup, ...] = ()
+    """the newest copy of each stream in a complete backup, sorted by account and name"""
+
+    def newest(self, system_accounts: frozenset[str]) -> BackupSummary | None:
+        """Return the newest complete backup, except those that are known to be of another cluster."""
+        for each in self.complete:
+            if not (system_accounts and each.system_account) or each.system_account in system_accounts:
+                return each
+        return None
+
+    def stream(self, account: str, name: str) -> StreamBackup | None:
+        """Return the newest copy of a stream, by binary search."""
+        at = bisect_left(self.streams, (account, name), key=lambda each: (each.account, each.name))
+        found = self.streams[at] if at < len(self.streams) else None
+        return found if found is not None and (found.account, found.name) == (account, name) else None
