@@ -28,6 +28,7 @@ from symphony_doctor.model.action import (
     RepairUncertain,
     Step,
 )
+from symphony_doctor.model.backups import Backups, BackupSummary, StreamBackup
 from symphony_doctor.model.certificate import (
     Certificate,
     CertificateFile,
@@ -291,6 +292,8 @@ __all__ = [
     "Affected",
     "AnyStep",
     "Aside",
+    "BackupSummary",
+    "Backups",
     "Balancing",
     "Because",
     "BlockDamage",
@@ -441,6 +444,7 @@ __all__ = [
     "StoredCopies",
     "StoredCopy",
     "Stream",
+    "StreamBackup",
     "StreamConfig",
     "StreamDirectory",
     "StreamKey",
