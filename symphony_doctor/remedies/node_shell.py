@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -61,6 +62,16 @@ _IN_POD: Final = (
     '[ -z "$f" ] || exec kubectl -n "$n" exec -i "$f" -- "$@"; exec kubectl -n "$n" exec -i "$p" -c "$c" -- "$@"'
 )
 """Runs a program with the volumes of a pod: in its helper pod if that exists, else in the pod itself."""
+
+_MAINTAIN: Final = (
+    'o=$(mktemp) || exit; l=$2; set -- sh -c "$1"; '
+    '! flock -s -o /dev/null true 2>/dev/null || set -- flock -o "$l" "$@"; '
+    '! setsid -w true 2>/dev/null || set -- setsid -w "$@"; '
+    '"$@" </dev/null >"$o" 2>&1; s=$?; tail -n 10 -- "$o"; rm -f -- "$o"; exit $s'
+)
+"""Runs an operator's command. It outlives the doctor, since half an upgrade is worse, and never runs twice at once."""
+
+_MAINTAIN_SECONDS: Final = 3600.0
 
 _NO_VOLUMES: Final = DockerVolumes()
 
@@ -116,11 +127,18 @@ class NodeShell(Struct, frozen=True):
 
     def service_command(self, action: str) -> str:
         """Return the command line that starts or stops the node."""
-        values = {"{action}": action, "{node}": shlex.quote(self.name), "{directory}": shlex.quote(self.directory)}
-        text = self.service
-        for key, value in values.items():
-            text = text.replace(key, value)
-        return text
+        return self.filled(self.service.replace("{action}", action))
+
+    def filled(self, command: str) -> str:
+        """Return a command line with ``{node}`` and ``{directory}`` replaced, each as one word of the shell."""
+        values = {"{node}": self.name, "{directory}": self.directory}
+        # in one pass: a name can contain a placeholder
+        return re.sub(r"\{node\}|\{directory\}", lambda found: shlex.quote(values[found[0]]), command)
+
+    @property
+    def control_host(self) -> str:
+        """Return the host on which the node's service is controlled; empty for this machine."""
+        return self._manager.host
 
     @property
     def _is_in_container(self) -> bool:
@@ -178,6 +196,16 @@ class NodeShell(Struct, frozen=True):
             raise self._failure(f"cannot {action} its pod. Check the permission to list pods", b"")
         for command in commands:
             await self._manager.run(command, what=f"{action} the service", seconds=_CONTROL_SECONDS)
+
+    async def maintain(self, command: str) -> None:
+        """Run an operator's command where the service is controlled. Raises ``NodeFailed`` with its last lines."""
+        lock = "." if self._is_in_container else self.directory
+        status, output, errors = await self._manager._run(  # noqa: SLF001 - of the same class
+            _MAINTAIN, self.filled(command), lock, seconds=_MAINTAIN_SECONDS
+        )
+        if status:
+            lines = (f"\n  {harmless_line(each)}" for each in (output + errors).decode("utf-8", "replace").splitlines())
+            raise NodeFailed(printable(f"{self.name}: the command failed with status {status}{''.join(lines)}"))
 
     async def read(self, path: str) -> bytes | None:
         """Return the content of a file; ``None`` if it does not exist."""

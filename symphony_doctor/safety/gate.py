@@ -1,6 +1,6 @@
 """The gate: whether nodes may stop now, and can come back.
 
-``ok-to-stop``, ``fix``, ``join``, ``credentials`` and every printed restart ask it.
+``ok-to-stop``, ``restart``, ``fix``, ``join``, ``credentials`` and every printed restart ask it.
 """
 
 from __future__ import annotations
@@ -64,6 +64,30 @@ class Objection(Struct, frozen=True):
         """Return the reason with a few items and the advice, without a full stop."""
         reason = f"{self.text}: {first_few(self.items, 3)}" if self.items else self.text
         return f"{reason}. {self.advice}" if self.advice else reason
+
+
+class Consent(Struct, frozen=True):
+    """The costs of a stop that a person accepts. Nobody can accept the loss of the quorum or of data on a disk.
+
+    ``pauses``: streams and consumers with one or two replicas are unavailable while their node is down. ``unknown``:
+    the doctor cannot see all streams. ``losses`` are the nodes that may lose what is only in their memory.
+    """
+
+    pauses: bool = False
+    unknown: bool = False
+    losses: frozenset[str] = frozenset()
+
+    def covers(self, objection: Objection, found: Stopping) -> bool:
+        """Tell whether an objection to the stop ``found`` is accepted."""
+        if objection.ground is Ground.MEMORY:
+            return self.losses.issuperset(found.nodes)
+        if objection.ground is Ground.UNKNOWN:
+            return self.unknown and found.keeps_quorum
+        if objection.ground is Ground.REPLICAS:
+            # only for want of a third replica, and not because one is down or behind
+            is_narrow = all(each.left == each.stream.config.num_replicas - 1 for each in found.unavailable)
+            return self.pauses and is_narrow and not found.consumers
+        return self.pauses and objection.ground is Ground.SINGLE_COPY
 
 
 class Gate:

@@ -37,6 +37,7 @@ from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undone, endpoints_of, locked_for
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
 from symphony_doctor.remedies.journal import Journal, default_directory
+from symphony_doctor.remedies.leaders import Moved, move_leaders
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell, shell_of
 from symphony_doctor.remedies.plan import make_plan
@@ -60,6 +61,7 @@ from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
 from symphony_doctor.workflows.repair_access import repair_access_of, shells_of, system_user
 from symphony_doctor.workflows.restart import planned_restarts, restart_nodes
+from symphony_doctor.workflows.restarter import Restarter
 
 
 class NotUndone(DoctorError):  # noqa: N818 - named by what it is
@@ -211,7 +213,7 @@ async def diagnose_and_repair(
     setting = replace(setting, request=with_absolute_paths(setting.request))
     report, cluster = await diagnose_with_snapshot(setting.request, chosen, setting.known, problems=reasons, wait=wait)
     if not repair_options.dry_run:
-        await _remove_left_keys(setting, repair_options, cluster, notify)
+        await remove_left_keys(setting, repair_options, cluster, notify)
     restarts = repair_options.restart and not repair_options.dry_run
     outcomes: tuple[Outcome, ...] = ()
     known = {found.id for found in report.findings}
@@ -256,7 +258,7 @@ async def diagnose_and_repair(
     return for_people(report, cluster, setting.request), _has_failed(outcomes, report)
 
 
-async def _remove_left_keys(
+async def remove_left_keys(
     setting: RepairSetting, repair_options: RepairOptions, cluster: Cluster, notify: Callable[[str], None]
 ) -> None:
     """Remove the temporary signing keys that an interrupted repair has left in accounts."""
@@ -316,18 +318,36 @@ async def _restart(
     failed_restarts: Collection[tuple[str, str]],
     chosen: Iterable[Check],
 ) -> frozenset[str]:
-    async def rediagnose() -> tuple[Report, Cluster]:
-        return await _rediagnose(setting, setting.checks)
-
+    restarter = restarter_of(setting, repair_options, lambda text: print_message(text, setting.known, notify))
     return await restart_nodes(
         shells_of(setting.request, repair_options, seen[1]),
         outcomes,
         seen,
-        rediagnose,
+        restarter.rediagnose,
         lambda question: repair_options.yes or (sys.stdin.isatty() and confirm(question)),
-        lambda text: print_message(text, setting.known, notify),
+        restarter.tell,
         failed_restarts,
         {each.code for each in setting.checks} - {each.code for each in chosen} | repair_options.others(seen[0]),
+        restarter.move_leaders,
+    )
+
+
+def restarter_of(setting: RepairSetting, repair_options: RepairOptions, tell: Callable[[str], None]) -> Restarter:
+    """Return what restarts nodes and moves leaders with the access of a repair. ``tell`` must mask secrets."""
+    request, journal = setting.request, journal_of(repair_options, setting)
+
+    async def move(cluster: Cluster, name: str, avoid: Collection[str]) -> Moved:
+        repair_access = repair_access_of(request, repair_options, cluster)
+        if repair_access.makes_keys:
+            journal.prepare()
+        keys = TemporaryKeys(repair_access, journal, tell, request.seconds, cluster_title(cluster))
+        return await move_leaders(keys, cluster, name, avoid)
+
+    return Restarter(
+        partial(shells_of, request, repair_options),
+        partial(_rediagnose, setting, setting.checks),
+        tell,
+        move_leaders=move,
     )
 
 
@@ -507,7 +527,7 @@ async def _undo_group(
         repair_access = repair_access_of(request, repair_options, cluster)
     setting = RepairSetting(request, load_checks((), request.judging).checks, known, providers(()))
     if cluster.nodes:
-        await _remove_left_keys(setting, repair_options, cluster, print_to_stderr)
+        await remove_left_keys(setting, repair_options, cluster, print_to_stderr)
     executor = executor_of(setting, repair_options, repair_access, actions, journal, print_to_stderr, cluster)
     async with locked_remotely(repair_access.remote.values() if remote else ()):
         with locked([journal.directory, *folders]):

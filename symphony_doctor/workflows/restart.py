@@ -2,41 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
 from symphony_doctor.model.report import Report
-from symphony_doctor.model.steps import AnyStep, Goal, OkToStop, Wait
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
-from symphony_doctor.remedies.step_io import ELECTION
+from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
+from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.plan import PlannedRestart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.steps.earlier_commands import typed
-from symphony_doctor.workflows.second_sample import sampled_again
-
-Diagnoser = Callable[[], Awaitable[tuple[Report, Cluster]]]
-Tell = Callable[[str], None]
-
-_WITHIN: Final = 180.0
-"""Seconds in which a node must be healthy again before the next one is restarted."""
-
-_CATCH_UP: Final = 60.0
-"""Seconds for which a restart waits for replicas on the other nodes that are behind."""
-
-_HEALTH: Final = frozenset(Goal.CURRENT.value.split(","))
-"""Checks that must find nothing new before the next node is restarted."""
-
-_ELECTIONS: Final = frozenset({Reason.STREAM_LEADER_CHANGED, Reason.META_LEADER_CHANGED})
+from symphony_doctor.workflows.restarter import Diagnoser, LeaderMover, Restarter, RestartFailed, Tell
 
 
 def due(
@@ -86,28 +67,6 @@ def obstacle(gate: Gate, name: str, operation: Operation) -> str:
     return next((each.sentence for each in gate.objections((name,), operation)), "")
 
 
-async def _gate(
-    rediagnose: Diagnoser, seen: tuple[Report, Cluster], name: str, operation: Operation
-) -> tuple[Report, Cluster, str]:
-    """Return the newest diagnosis and the obstacle, after waiting for elections and for replicas that catch up."""
-    report, cluster = seen
-
-    async def observe() -> Cluster:
-        nonlocal report
-        report, found = await rediagnose()
-        return found
-
-    start = time.monotonic()
-    while why := obstacle(gate := Gate(cluster), name, operation):
-        found, waited = gate.stopping((name,)), time.monotonic() - start
-        is_behind = operation is not Operation.START and any(each.behind for each in found.unavailable)
-        is_passing = (_is_electing(cluster) and waited < ELECTION) or (is_behind and waited < _CATCH_UP)
-        if not (found.needs_second_sample or is_passing):
-            break
-        cluster = await sampled_again(cluster, observe)
-    return report, cluster, why
-
-
 def planned_restarts(
     shells: Mapping[str, NodeShell], steps: Iterable[PlannedStep], seen: tuple[Report, Cluster]
 ) -> tuple[PlannedRestart, ...]:
@@ -135,6 +94,7 @@ async def restart_nodes(
     tell: Tell,
     failed_restarts: Collection[tuple[str, str]] = (),
     ignored: Collection[str] = (),
+    move_leaders: LeaderMover | None = None,
 ) -> frozenset[str]:
     """Start or restart the nodes that need it, and return them.
 
@@ -149,90 +109,36 @@ async def restart_nodes(
         tell(f"Restart {listing(missing)} by hand{'. Use --node to let the doctor do this' if is_unknown else ''}")
     if not reachable or not agree(f"Restart Symphony on {listing(reachable)}, one node at a time?"):
         return frozenset()
+    restarter = Restarter(lambda _: shells, rediagnose, tell, move_leaders=move_leaders)
+    restarter.seen = seen
     done: set[str] = set()
     restarted: set[str] = set()
     while left := {
         name: each
-        for name, each in due(report, outcomes, failed_restarts, ignored).items()
+        for name, each in due(restarter.seen[0], outcomes, failed_restarts, ignored).items()
         if name in shells.keys() - done
     }:
         name, operation = next(iter(left.items()))
         done.add(name)
-        report, cluster, why = await _gate(rediagnose, (report, cluster), name, operation)
-        if why:
+        if why := await restarter.prepare(name, operation):
             tell(f"{name} was not restarted: {why}")
             continue
         restarted.add(name)
-        tell(f"{name}: {'start' if operation is Operation.START else 'restart'} ...")
-        # a node that was down uncovers faults of those that still are: these are no reason to leave them down
-        before = None if operation is Operation.START else _unhealthy(report)
+        before = restarter.seen
         try:
-            await shells[name].control(operation)
-        except NodeFailed as error:
-            tell(str(error))
-            return frozenset(restarted)
-        report, cluster = await _healthy_again(rediagnose, name, before)
-        if not _is_up(cluster, name) or (before is not None and set(_unhealthy(report)) - set(before)):
-            tell(f"{name} is not healthy {_WITHIN:g} s after its start. The other nodes were not restarted")
-            return frozenset(restarted)
-        tell(f"{name}: {'restarted; some findings remain' if _concerns(report, name) else 'healthy'}")
+            await restarter.control(name, operation)
+            # a node that was down uncovers faults of those that still are: these are no reason to leave them down
+            await restarter.recover(name, before, is_up_enough=operation is Operation.START)
+        except RestartFailed as error:
+            tell(f"{error}\nThe other nodes were not restarted")
+            break
     return frozenset(restarted)
-
-
-def _is_electing(cluster: Cluster) -> bool:
-    """Return whether the leader of a stream or of the meta group changed while the servers were asked."""
-    return any(isinstance(each.jetstream, Missing) and each.jetstream.reason in _ELECTIONS for each in cluster.nodes)
-
-
-def _unhealthy(report: Report) -> dict[str, tuple[str, ...]]:
-    """Return the findings on the health of the cluster, by id, with their nodes."""
-    return {
-        item.id: item.finding.nodes
-        for item in report.findings
-        if item.severity >= Severity.ERROR and item.code in _HEALTH
-    }
-
-
-def _concerns(report: Report, name: str) -> bool:
-    return any(name in nodes for nodes in _unhealthy(report).values())
 
 
 async def caught_up(rediagnose: Diagnoser, name: str) -> bool:
     """Wait until a node that was restarted is healthy, for some minutes at most; tell whether it is."""
-    start = time.monotonic()
-    while True:
-        report, cluster = await rediagnose()
-        is_electing = report.is_unproven and time.monotonic() < start + ELECTION
-        if _is_up(cluster, name) and not _concerns(report, name) and not is_electing:
-            return True
-        if time.monotonic() > start + _WITHIN:
-            return False
-        await asyncio.sleep(1)
-
-
-def _is_up(cluster: Cluster, name: str) -> bool:
-    node = cluster.node(name)
-    return node is not None and node.is_up
-
-
-async def _healthy_again(
-    rediagnose: Diagnoser, name: str, before: dict[str, tuple[str, ...]] | None
-) -> tuple[Report, Cluster]:
-    """Diagnose until the node is up and nothing is wrong with it or worse than before, or time is over.
-
-    Without ``before`` it is enough that the node is up.
-    """
-    start = time.monotonic()
-    until = start + _WITHIN
-    while True:
-        await asyncio.sleep(1)
-        report, cluster = await rediagnose()
-        if report.is_unproven and time.monotonic() < start + ELECTION:
-            continue
-        if before is None:
-            if _is_up(cluster, name) or time.monotonic() > until:
-                return report, cluster
-            continue
-        is_settled = _is_up(cluster, name) and not _concerns(report, name) and not set(_unhealthy(report)) - set(before)
-        if is_settled or time.monotonic() > until:
-            return report, cluster
+    restarter = Restarter(lambda _: {}, rediagnose, lambda _: None)
+    try:
+        return await restarter.recover(name, await restarter.diagnose())
+    except RestartFailed:
+        return False

@@ -1,0 +1,89 @@
+"""Whether a node that was restarted has its data again, and whether the streams still have theirs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.jetstream import Stream, StreamState
+from symphony_doctor.model.replica_sync import ReplicaSync
+from symphony_doctor.safety import ledger
+
+StreamName = tuple[str, str]
+"""The public key of an account, and the name of a stream."""
+
+
+def server_id(cluster: Cluster, name: str) -> str:
+    """Return the id of a node's server, which is new after each start; empty if it is down or unknown."""
+    node = cluster.node(name)
+    sources = (node.server, node.greeting, node.ping) if node is not None and node.is_up else ()
+    return next((each.value.server_id for each in sources if isinstance(each, Seen)), "")
+
+
+def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
+    """Tell whether a node is up, and its streams are as visible as those of the cluster were ``before``."""
+    node = now.node(name)
+    if node is None or not node.is_up:
+        return False
+    if isinstance(node.jetstream, Seen):
+        return True
+    was = before.node(name)
+    witnesses = [was] if was is not None and was.is_up else before.nodes
+    return not any(isinstance(each.jetstream, Seen) for each in witnesses)
+
+
+def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
+    """Return the streams whose replica on a node is not known to be in sync, with the messages that it lacks.
+
+    A stream that has lost its leader counts too. Under load, ``now`` needs an earlier sample: see ``ReplicaSync``.
+    """
+    node, sync, found = now.node(name), ReplicaSync(now), {}
+    server = node.peer_name if node is not None else name
+    for stream in now.streams:
+        key = stream.account, stream.name
+        group = sync.group(stream, ())
+        if group is None:
+            if name in stream.listed_by | stream.assigned and _led(before.stream(*key)) is not None:
+                found[key] = 0
+        elif server in group.members - group.in_sync:
+            found[key] = sum(each.messages for each in group.behind if each.server == server)
+        elif group.members == {server} and stream.config.num_replicas > 1 and _has_followers(before.stream(*key)):
+            # a server that has just started calls itself the leader, without followers
+            found[key] = 0
+    return found
+
+
+def losses(before: Cluster, now: Cluster) -> Iterator[str]:
+    """Yield a sentence for each stream whose leader has fewer messages than ``before``, by the rules of the ledger.
+
+    Single copies in memory are left out: the gate has named them.
+    """
+    for stream in before.streams:
+        old, new = _led(stream), _led(now.stream(stream.account, stream.name))
+        if old is None or new is None or not (stream.config.is_file or old.replicas):
+            continue
+        is_back = new.last_sequence < old.last_sequence or new.first_sequence < old.first_sequence
+        # a mirror takes its sequences from its origin
+        if is_back and stream.config.mirror is None:
+            reading = ledger.Reading({stream.name: {new.leader: _copy(new)}}, has_followers=False)
+            found = ledger.compare(
+                ledger.Record(stream.account, (_copy(old),)), reading, reading, {}, allows_deletion=True
+            )
+            yield from (each.text for each in found if each.kind is ledger.Kind.MESSAGES)
+
+
+def _led(stream: Stream | None) -> StreamState | None:
+    return stream.state if stream is not None and stream.by_leader else None
+
+
+def _has_followers(stream: Stream | None) -> bool:
+    state = _led(stream)
+    return state is not None and bool(state.replicas)
+
+
+def _copy(state: StreamState) -> ledger.StreamCopy:
+    created = datetime.fromtimestamp(state.created_at, UTC).isoformat() if state.created_at > 0 else ""
+    counts = state.messages, state.first_sequence, state.last_sequence
+    return ledger.StreamCopy(state.config.name, {"num_replicas": 1}, created, *counts, state.leader, (state.leader,))
