@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -25,6 +26,8 @@ from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.temporary-key"
 
+_LogIn = Callable[[Access], AbstractAsyncContextManager[Credentials]]
+
 
 class TemporaryKeys(Struct, frozen=True):
     """The manager of temporary signing keys. It edits account JWTs with the operator's seed from symphony.config.
@@ -43,26 +46,58 @@ class TemporaryKeys(Struct, frozen=True):
         self, access: Access, cluster: Cluster, endpoints: Iterable[Endpoint], lifetime: float = LIFETIME
     ) -> AsyncIterator[Credentials]:
         """Return a user of an account, whose JWT has a temporary signing key until the end of the block."""
+        async with self._session(cluster, endpoints, lifetime) as log_in_with_key, log_in_with_key(access) as login:
+            yield login
+
+    @asynccontextmanager
+    async def clients(
+        self, cluster: Cluster, endpoints: Iterable[Endpoint], lifetime: float
+    ) -> AsyncIterator[AccountClients]:
+        """Yield the means to log in to many accounts, also concurrently. They share one connection for their keys."""
+        every = list(endpoints)
+        async with AsyncExitStack() as stack:
+            has_keys = any(self.repair_access.can_make_key(each.key, cluster) for each in cluster.accounts)
+            with_key = await stack.enter_async_context(self._session(cluster, every, lifetime)) if has_keys else None
+            yield AccountClients(self, cluster, every, lifetime, with_key)
+
+    @asynccontextmanager
+    async def _session(self, cluster: Cluster, endpoints: Iterable[Endpoint], lifetime: float) -> AsyncIterator[_LogIn]:
         every, servers = list(endpoints), sum(node.is_up for node in cluster.nodes)
-        added: list[str] = []
+        added: dict[str, str] = {}
 
         def note(account: str, public: str) -> None:
             self._write(journals.ADDED, account, public)
-            added.append(public)
+            added[account] = public
 
-        logins = await self._logins(cluster, note, lifetime)
-        async with connect(every, await self._system(cluster, lifetime), self.seconds) as system:
-            try:
+        logins, system_user = await self._logins(cluster, note, lifetime), await self._system(cluster, lifetime)
+        async with AsyncExitStack() as stack:
+            opened = [await stack.enter_async_context(connect(every, system_user, self.seconds))]
+            connecting = asyncio.Lock()
+
+            async def system() -> Client:
+                # a key must be removed even if the server of the first connection has stopped
+                async with connecting:
+                    if not opened[-1].is_connected:
+                        opened.append(await stack.enter_async_context(connect(every, system_user, self.seconds)))
+                return opened[-1]
+
+            @asynccontextmanager
+            async def log_in_with_key(access: Access) -> AsyncIterator[Credentials]:
                 try:
-                    login = await logins.log_in(system, access.account, servers, access.publish)
-                except DoctorError as error:
-                    raise RepairRefused(str(error)) from None
-                if login is None:
-                    raise RepairRefused(missing_credentials(access.account, cluster))
-                yield login
-            finally:
-                for public in added:
-                    await self._remove(logins, system, access.account, public, servers)
+                    try:
+                        login = await logins.log_in(await system(), access.account, servers, access.publish)
+                    except DoctorError as error:
+                        raise RepairRefused(str(error)) from None
+                    if login is None:
+                        raise RepairRefused(missing_credentials(access.account, cluster))
+                    yield login
+                finally:
+                    if public := added.pop(access.account, ""):
+                        with suppress(RepairRefused):
+                            await system()
+                        await self._remove(logins, opened[-1], access.account, public, servers)
+
+            yield log_in_with_key
 
     def left(self, cluster: Cluster) -> tuple[Mapping[str, str], ...]:
         """Return ``account`` and ``key`` of the keys that an interrupted repair has left in this cluster."""
@@ -136,3 +171,28 @@ class TemporaryKeys(Struct, frozen=True):
                 cluster=self.name,
             )
         )
+
+
+class AccountClients(Struct, frozen=True):
+    """Logins to any account with the access of a repair: given credentials, a seed, or else a temporary signing key."""
+
+    keys: TemporaryKeys
+    cluster: Cluster
+    endpoints: list[Endpoint]
+    lifetime: float
+    with_key: _LogIn | None
+
+    @asynccontextmanager
+    async def log_in(self, access: Access) -> AsyncIterator[Credentials]:
+        """Return a user until the end of the block; one block for an account at a time. Raises ``RepairRefused``."""
+        repair_access = self.keys.repair_access
+        if self.with_key is None or repair_access.has_key(access.account, self.cluster):
+            yield await log_in(access, repair_access, self.cluster, time.time(), self.lifetime)
+        else:
+            async with self.with_key(access) as login:
+                yield login
+
+    def connect(self, login: Credentials, node: str = "") -> AbstractAsyncContextManager[Client]:
+        """Connect, if possible to the server named ``node``. Raises ``RepairRefused``."""
+        address = next((each.client_url for each in self.cluster.nodes if each.peer_name == node), None)
+        return connect(sorted(self.endpoints, key=lambda each: each.address != address), login, self.keys.seconds)
