@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import secrets
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
@@ -54,6 +55,8 @@ async def locked_remotely(shells: Iterable[NodeShell]) -> AsyncIterator[None]:
 
 @contextlib.asynccontextmanager
 async def _held(shell: NodeShell) -> AsyncIterator[None]:
+    if is_container(shell.place.place):
+        await _remove_orphan(shell)
     path, me = f"{shell.working_directory}/{NAME}", json.dumps({**holder(), "id": secrets.token_hex(8)})
     async with shell.started(_HOLD, path, me) as process:
         reader, writer = process.stdout, process.stdin
@@ -85,6 +88,19 @@ async def _held(shell: NodeShell) -> AsyncIterator[None]:
                 # its container was stopped
                 with contextlib.suppress(NodeFailed):
                     await shell.run(_RELEASE, path, me, what="remove the lock")
+
+
+async def _remove_orphan(shell: NodeShell) -> None:
+    """Remove the lock of a doctor on this machine that has ended. It stays if the doctor had stopped the container."""
+    path, me = f"{shell.working_directory}/{NAME}", holder()
+    with contextlib.suppress(NodeFailed, ValueError, KeyError, TypeError, OverflowError, PermissionError):
+        content = (await shell.read(path) or b"").decode()
+        found = json.loads(content)
+        if (found["host"], found["user"]) == (me["host"], me["user"]) and int(found["pid"]) > 0:
+            try:
+                os.kill(int(found["pid"]), 0)
+            except ProcessLookupError:
+                await shell.run(_RELEASE, path, content, what="remove the lock")
 
 
 async def _renew(writer: asyncio.StreamWriter) -> None:

@@ -77,6 +77,8 @@ class Restarter:
     """
 
     seen: Diagnosis
+    current = ""
+    """the node whose turn it is"""
 
     def __init__(
         self,
@@ -109,7 +111,7 @@ class Restarter:
         left = list(names)
         await self.diagnose()
         while left:
-            name = in_order(self.cluster, left, begun)[0]
+            name = self.current = in_order(self.cluster, left, begun)[0]
             left.remove(name)
             # without the others, it may have no quorum
             is_up_enough = any(_node(self.cluster, each).is_down for each in left)

@@ -65,8 +65,8 @@ async def audit(site: Site, *, is_last: bool = False, within: float = WITHIN) ->
     return found
 
 
-async def restart(site: Site) -> None:
-    """Restart one node after the other. What has its only copy in memory is expected to be lost."""
+async def expect_losses_in_memory(site: Site) -> None:
+    """Note that what has its only copy in memory does not survive a restart."""
     for name, held in (await reading.replicas(site.lab)).items():
         record = site.records[name]
         is_in_memory = record.config["storage"] == "memory"
@@ -74,6 +74,11 @@ async def restart(site: Site) -> None:
         for consumer, each in record.consumers.items():
             if is_in_memory or each.config.get("mem_storage"):
                 each.may_restart |= len(_consumer_replicas(held, consumer)) == 1
+
+
+async def restart(site: Site) -> None:
+    """Restart one node after the other. What has its only copy in memory is expected to be lost."""
+    await expect_losses_in_memory(site)
     for node in site.lab.nodes:
         if node.pid is not None:
             await site.lab.restart_node(node.name)

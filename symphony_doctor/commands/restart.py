@@ -1,0 +1,127 @@
+"""``symphony-doctor restart``: restart nodes one at a time, for a new configuration or an upgrade."""
+
+from __future__ import annotations
+
+import json
+import sys
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from symphony_doctor.cli.completion import complete_nodes
+from symphony_doctor.cli.option_groups import GroupedCommand
+from symphony_doctor.cli.options import DURATION
+from symphony_doctor.cli.repair_options import read_repair_options
+from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.service_option import service_option
+from symphony_doctor.commands import run as diagnosis
+from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.output import write_clean
+from symphony_doctor.console.prompts import confirm, confirm_by_name
+from symphony_doctor.errors import UsageError
+
+_UNUSED: Final[dict[str, Any]] = {"offline": False, "debug_pods": None}
+
+
+@click.command("restart", cls=GroupedCommand)
+@click.argument("names", metavar="[NODE]...", nargs=-1, shell_complete=complete_nodes)
+@click.option(
+    "--run",
+    "while_down",
+    metavar="COMMAND",
+    help="Shell command to run on the host of each node while it is down. It can contain {node} and {directory}.",
+)
+@click.option("--allow-pause", is_flag=True, help="Accept that streams with 1 or 2 replicas pause with their node.")
+@click.option("--allow-unknown", is_flag=True, help="Accept that the doctor cannot see all streams and replicas.")
+@click.option(
+    "--wait",
+    type=DURATION,
+    metavar="D",
+    help="Time for a node to return, or to load or fetch more data.  [default: 3m]",
+)
+@click.option("--no-resume", is_flag=True, help="Do not skip the nodes that an unfinished call has restarted.")
+@click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
+@click.option("--yes", is_flag=True, help="Apply the plan without confirmation, unless it loses data.")
+@click.option(
+    "--yes-destructive",
+    multiple=True,
+    metavar="NAME",
+    shell_complete=complete_nodes,
+    help="Confirm the loss of the data that is only in the memory of node NAME.",
+)
+@click.option("--temporary-keys", is_flag=True, help="Move leaders of accounts without credentials by a temporary key.")
+@click.option("--json", "is_json", is_flag=True, help="Machine-readable result; progress goes to standard error.")
+@service_option()
+def command(
+    names: tuple[str, ...],
+    *,
+    while_down: str | None,
+    allow_pause: bool,
+    allow_unknown: bool,
+    wait: float | None,
+    no_resume: bool,
+    dry_run: bool,
+    yes: bool,
+    yes_destructive: tuple[str, ...],
+    temporary_keys: bool,
+    is_json: bool,
+    services: tuple[str, ...],
+    journal: Path | None,
+    repair_creds: tuple[Path, ...],
+    **options: Any,  # noqa: ANN401 - as click hands them over
+) -> int:
+    """Restart NODEs, or all nodes, one at a time and without a loss of data.
+
+    Before each node, the doctor checks that it may stop, and moves its leaders away. Afterwards it waits until each
+    replica has its messages. It stops at the first node that does not return. Run the same command again to continue.
+
+    \b
+    Examples:
+      symphony-doctor restart --ssh --dry-run
+      symphony-doctor restart node2 --ssh
+      symphony-doctor restart --ssh --run 'apt-get install -y symphony'
+    """  # noqa: D301 - \b keeps click from joining lines
+    import msgspec
+
+    from symphony_doctor.safety.gate import Consent
+    from symphony_doctor.workflows.check_selection import load_checks
+    from symphony_doctor.workflows.diagnose import new_secrets
+    from symphony_doctor.workflows.repair import RepairSetting, print_message, with_absolute_paths
+    from symphony_doctor.workflows.restarter import WITHIN
+    from symphony_doctor.workflows.rolling_restart import RestartOptions, RollingRestart
+
+    if while_down is not None and not while_down.strip():
+        raise UsageError("--run: the command is empty")
+    request, known = request_of(**options, **_UNUSED, load_balancers=(), logs=(), bundles=()), new_secrets()
+    repair_options = read_repair_options(
+        dry_run, yes, yes_destructive, journal, repair_creds, (), services=services, temporary_keys=temporary_keys
+    )
+    consent = Consent(allow_pause, allow_unknown, repair_options.confirmed)
+    tell = partial(print_message, known=known, notify=partial(click.echo, err=is_json))
+    restart = RollingRestart(
+        RepairSetting(with_absolute_paths(request), load_checks((), request.judging).checks, known),
+        repair_options,
+        RestartOptions(names, while_down or "", consent, WITHIN if wait is None else wait, resumes=not no_resume),
+        tell,
+        lambda question: yes or _agrees(question),
+        lambda name: not yes and sys.stdin.isatty() and confirm_by_name(f"Lose this data on {name}", name),
+    )
+    result = run_interruptible(restart.run())
+    tell(result.message)
+    if is_json:
+        write_clean(f"{json.dumps(msgspec.to_builtins(result), indent=2)}\n", known)
+    return result.status
+
+
+command.params += (
+    each for each in diagnosis.command.params if each.name in {*EVIDENCE, "journal", "repair_creds"} - {*_UNUSED}
+)
+
+
+def _agrees(question: str) -> bool:
+    if not sys.stdin.isatty():
+        click.echo("Not a terminal; use --yes to apply the plan", err=True)
+        return False
+    return confirm(question)

@@ -1,0 +1,134 @@
+"""``restart`` on untidy data and under load: an upgrade, and a kill in each phase."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import signal
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from tests.integration.program import PROGRAM
+from tests.integration.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.untidy import audit, clients, commands, site
+from tests.untidy.data import Name
+from tests.untidy.site import Site
+
+pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+
+_INSTALL = """
+import sys
+from pathlib import Path
+from symphony_doctor.lab.cluster import Lab
+root, name, server = sys.argv[1:]
+lab = Lab.open(Path(root))
+assert lab.node(name).pid is None
+next(each for each in lab.state.nodes if each.address.name == name).server = server
+lab.save()
+"""
+
+
+def _restart(one: Site, *options: str) -> list[str]:
+    """Return a command line that accepts the costs of the single copies that ``fix`` leaves."""
+    nodes = [word for node in one.lab.nodes for word in ("--node", str(node.directory))]
+    service = f"{PROGRAM} lab {{action}} {{directory}} --dir {one.root}"
+    access = ("--creds", str(one.lab.system_credentials), "--journal", str(one.root / "journal"))
+    losses = (f"--yes-destructive={each}" for each in commands.NODES)
+    return [str(PROGRAM), "restart", *nodes, *access, "--service", service, "--yes", "--allow-pause", *losses, *options]
+
+
+async def _replicate(one: Site) -> None:
+    """Give replicas to what can have them, and expect the loss of what stays in the memory of one node."""
+    await commands.run(commands.fix(one))
+    async with one.lab.client("alice") as client:
+        body = json.dumps({**one.records["alice", "KV_sessions"].config, "num_replicas": 3}).encode()
+        assert "error" not in json.loads((await client.request("$JS.API.STREAM.UPDATE.KV_sessions", body, 30)).data)
+    one.records["alice", "KV_sessions"].config["num_replicas"] = 3
+    assert await audit.audit(one) == []
+    await audit.expect_losses_in_memory(one)
+
+
+def _pauses(one: Site, since: float) -> dict[Name, float]:
+    """Return the longest time between two acknowledged messages of each stream."""
+    now = time.monotonic()
+    return {
+        (each.account, each.name): max(b - a for a, b in pairwise((since, *times, now)))
+        for each in one.streams
+        if each.is_written
+        for times in [[sent.sent for sent in one.records[each.account, each.name].messages if sent.sent > since]]
+    }
+
+
+def test_an_upgrade_under_load_loses_nothing(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, server=old) as one:
+            await _replicate(one)
+            counts = await audit.replica_counts(one)
+            install = f"{shlex.join((sys.executable, '-c', _INSTALL, str(one.root)))} {{node}} {new}"
+            async with clients.busy(one):
+                began = time.monotonic()
+                done = await commands.run(_restart(one, "--run", install, "--temporary-keys"))
+                pauses = _pauses(one, began)
+            for replicas in (3, 1):
+                found = sorted((round(pause, 1), name[1]) for name, pause in pauses.items() if counts[name] == replicas)
+                print(f"longest pauses of writes with {replicas} replicas:", found)  # noqa: T201
+            assert done.status == 0
+            assert "The servers run " in done.output
+            assert MIDDLE not in done.output.splitlines()[-1]
+            assert "no credentials" not in done.output
+            assert await audit.audit(one, is_last=True) == []
+
+    old, new = server_of(MIDDLE), server_of(NEWEST)
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, version: str) -> None:
+    log = tmp_path / "ran"
+
+    def noted(one: Site, phase: str, count: int) -> Callable[[], Awaitable[None]]:
+        async def wait() -> None:
+            while (one.root / "journal" / "journal.jsonl").read_text().count(
+                f'"phase":"{phase}","action":"node.rolling-restart"'
+            ) < count:
+                await asyncio.sleep(0.02)
+
+        return wait
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
+            await _replicate(one)
+            before = {node.name: node.pid for node in one.lab.nodes}
+            credentials = ("--repair-creds", str(one.lab.credentials_of("alice")))
+            command = _restart(one, *credentials, "--run", f"sleep 1; echo {{node}} >> {log}")
+
+            async def moving() -> None:
+                async with one.lab.client("alice") as client:
+                    await (await client.subscribe("$JS.API.*.LEADER.STEPDOWN.>")).next_msg(timeout=600)
+
+            async def catching_up() -> None:
+                await noted(one, "starting", 3)()
+                while len(one.lab.urls()) < 3:
+                    await asyncio.sleep(0.02)
+
+            async with clients.busy(one):
+                phases = (("stopping", 1), ("running the command", 1), ("starting", 1), ("done", 1))
+                for stop_when in (moving, *(noted(one, *each) for each in phases), catching_up):
+                    assert (await commands.run(command, stop_when=stop_when)).status == -signal.SIGKILL
+                done = await commands.run(command)
+            assert done.status == 0
+            assert all(node.pid not in {None, before[node.name]} for node in one.lab.nodes)
+            # only the command that was interrupted runs twice
+            ran = log.read_text().split()
+            assert sorted(ran[-3:]) == sorted(before)
+            assert ran[:-3] in ([], ran[-3:-2])
+            assert await audit.audit(one, is_last=True) == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
