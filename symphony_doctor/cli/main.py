@@ -28,6 +28,7 @@ COMMANDS = {
     "credentials": "Write credentials of the system account to a file.",
     "join": "Turn one instance into a cluster, or add nodes, without data loss.",
     "ok-to-stop": "Check whether nodes can be stopped now.",
+    "restart": "Restart nodes one at a time, for example for an upgrade.",
     "bundle": "Collect evidence for support; list or check a bundle.",
     "streams": "List all streams with their replicas and leaders.",
     "diff": "Compare the configuration files of the nodes.",
