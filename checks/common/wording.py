@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -127,6 +128,11 @@ def listing(names: Iterable[str], most: int = 6) -> str:
 def minute_words(seconds: float) -> str:
     """Return ``3 minutes``; a shorter time is ``1 minute``."""
     return plural(max(1, round(seconds / 60)), "minute")
+
+
+def time_words(seconds: float) -> str:
+    """Return a time in Unix seconds as `2026-01-31 02:00 UTC`."""
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 def size_setting(size: int) -> str:

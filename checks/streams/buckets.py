@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    Iterable,
     Iterator,
     Kind,
     Mapping,
@@ -18,6 +19,7 @@ from symphony_doctor.api import (
     Same,
     Seen,
     Severity,
+    StreamKey,
     Subject,
     check,
     known,
@@ -25,6 +27,7 @@ from symphony_doctor.api import (
 
 from ..common.wording import AT_RISK, account_words
 from ..remedies.commands import restart_commands
+from ..remedies.restoring import is_saved, restore_from_backup
 
 
 @check(
@@ -59,8 +62,8 @@ def system_bucket_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: Symphony never ran with a quorum in this cluster. It creates the buckets when it starts.
 
-    By hand: restart Symphony on one node while the cluster has a quorum. It creates the missing buckets, without their
-    former contents. Restore those from a backup.
+    By hand: `symphony-doctor backup restore`. Without a backup, restart Symphony on one node while the cluster has a
+    quorum. It creates the missing buckets, without their former contents.
 
     Verify: `nats kv ls` in the Symphony account lists all seven.
     """
@@ -102,12 +105,20 @@ def _buckets_missing(cluster: Cluster, subject: Subject, what: str, values: Mapp
         subject=subject,
         nodes=nodes,
         evidence=tuple(EvidenceEntry(node, values[node].where, subject.name, "missing") for node in nodes),
-        remedies=(
-            Remedy(
-                f"Restart Symphony on {nodes[0]} while the cluster has a quorum. It then creates the missing buckets, "
-                "without their former data",
-                restart_commands(nodes[:1]),
-                Risk.DISRUPTIVE,
-            ),
-        ),
+        remedies=_remedies(cluster, nodes[0], (subject.name,) if subject.kind == "stream" else SYSTEM_BUCKETS),
     )
+
+
+def _remedies(cluster: Cluster, node: str, buckets: Iterable[str]) -> tuple[Remedy, ...]:
+    create = Remedy(
+        f"Restart Symphony on {node} while the cluster has a quorum. It then creates the missing buckets, "
+        "without their former data",
+        restart_commands((node,)),
+        Risk.DISRUPTIVE,
+    )
+    if cluster.symphony_account is None:
+        return (create,)
+    streams = [StreamKey(cluster.symphony_account, bucket) for bucket in buckets]
+    # a bucket that Symphony has created again is in the way of the restore
+    restore = restore_from_backup(cluster, streams, then="Do this before any restart")
+    return (restore, create) if is_saved(cluster, streams) else (create, restore)

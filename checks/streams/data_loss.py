@@ -46,6 +46,7 @@ from ..remedies.commands import PREPARED_START
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
 from ..remedies.replacing import can_replace_others, copy_storage, has_every_replicated, start_in_order
 from ..remedies.replicas import bring_back
+from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import keep_name, keep_system_account, rejoin, restore_named_storage
 from ..remedies.stores import move_store, put_back_single_copies, restore_storage, use_former_store
 
@@ -341,7 +342,11 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
             subject=Subject("node", name),
             nodes=(name,),
             evidence=_evidence(name, _place(cluster.node(name)), "the directory of the stream", gone),
-            remedies=(restore_storage(cluster, name), _start_without(name, gone)),
+            remedies=(
+                restore_storage(cluster, name),
+                _start_without(name, gone),
+                restore_from_backup(cluster, gone, lead=f"Last resort, second step, when {name} runs"),
+            ),
         )
     for name, renamed in sorted(prediction.renamed.items()):
         yield Finding(
@@ -381,7 +386,14 @@ def _deleted_by_renaming(cluster: Cluster, former: dict[str, str], streams: tupl
         subject=Subject("cluster", "server_name"),
         nodes=nodes,
         evidence=_evidence(nodes[0], "the state of the meta group", "a copy on a running node", streams),
-        remedies=(restore_named_storage(cluster, former),),
+        remedies=(
+            restore_named_storage(cluster, former),
+            restore_from_backup(
+                cluster,
+                streams,
+                lead="Last resort, if the streams are empty under the former server_name",
+            ),
+        ),
     )
 
 
@@ -641,7 +653,8 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: a test installation that was set up again over old directories.
 
-    By hand: look for a copy: a backup, a snapshot of the disk, or the storage/ of a node that has not started since.
+    By hand: `symphony-doctor backup restore`. Without a backup, look for a snapshot of the disk, or the storage/ of a
+    node that has not started since.
 
     Verify: the streams are restored, and `nats stream ls -a` lists them.
     """
@@ -678,7 +691,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
             for name, events in deleted.items()
             for event in events
         )[:_MOST_EVIDENCE],
-        remedies=(_find_copies(cluster, {_split(about)[0] for about in every}),),
+        remedies=_deleted_remedies(cluster, every),
     )
 
 
@@ -690,6 +703,15 @@ def _deletions(node: Node | None, log: Log) -> Iterator[LogEvent]:
     yield from logged.values()
     if node is not None and isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None:
         yield from (each for each in log.made_alone if each.about not in logged)
+
+
+def _deleted_remedies(cluster: Cluster, deleted: set[str]) -> tuple[Remedy, ...]:
+    find = _find_copies(cluster, {_split(about)[0] for about in deleted})
+    streams = {StreamKey(*_split(about)) for about in deleted if about.count(" > ") == 1}
+    if not streams:
+        return (find,)
+    restore = restore_from_backup(cluster, streams)
+    return (restore, find) if is_saved(cluster, streams) else (find, restore)
 
 
 def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:

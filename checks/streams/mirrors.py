@@ -18,6 +18,7 @@ from symphony_doctor.api import (
     Server,
     Severity,
     Stream,
+    StreamKey,
     StreamState,
     Subject,
     UpstreamState,
@@ -33,6 +34,7 @@ from ..common.samples import is_catching_up, seconds_between, states_before, tre
 from ..common.wording import account_words, by_server_name
 from ..remedies.commands import START, STOP, nats, show
 from ..remedies.mirrors import copy_again, reconnect
+from ..remedies.restoring import restore_from_backup
 
 
 class _Fault(Struct, frozen=True):
@@ -144,12 +146,24 @@ def _without_origin(cluster: Cluster, stream: Stream, node: str, origin: str) ->
                 f"well, with credentials of account {account}",
                 (show("stream", "info", name=stream.name),),
             ),
+            *_restore_origin(cluster, stream, origin),
             # with messages it is the last copy
             *((_delete_empty(stream, origin, account),) if stream.state and not stream.state.messages else ()),
         ),
         decision=f"Decide whether to restore {origin} or to delete its mirror",
         is_independent=True,
     )
+
+
+def _restore_origin(cluster: Cluster, mirror: Stream, origin: str) -> tuple[Remedy, ...]:
+    if _external_apis(mirror):
+        return ()  # the account of the origin is unknown
+    then = f"Keep {mirror.name}, which can have later messages, and run symphony-doctor again"
+    return (restore_from_backup(cluster, (StreamKey(mirror.account, origin),), then=then),)
+
+
+def _external_apis(stream: Stream) -> list[str]:
+    return [value for path, value in stream.config.settings if path.endswith("external.api")]
 
 
 def _copy_again(node: str) -> Remedy:
@@ -206,7 +220,7 @@ def _is_gone(stream: Stream, names: Iterable[str], existing: Mapping[str, frozen
 
     An external origin can be in any account, and with the API prefix of a JetStream domain in another cluster.
     """
-    external = [value for path, value in stream.config.settings if path.endswith("external.api")]
+    external = _external_apis(stream)
     if existing is None or any(value.strip('"').startswith("$JS.") for value in external):
         return False
     return not any(

@@ -27,6 +27,7 @@ from symphony_doctor.api import (
     State,
     StoredCopies,
     StoredCopy,
+    StreamKey,
     Subject,
     Vote,
     check,
@@ -36,6 +37,7 @@ from symphony_doctor.api import (
 
 from ..common.wording import DIVIDED, by_server_name, listing, verb
 from ..remedies.replicas import rebuild
+from ..remedies.restoring import restore_from_backup
 
 _MOST_STREAMS = 50
 """Streams that a finding names in its evidence."""
@@ -218,11 +220,18 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
             f"restart {node.name} before that. Then run symphony-doctor verify again, with access to the servers",
             (),
         )
-    if lost := [each.stream for each, vote in left.items() if vote is None or not vote.kept]:
+    if lost := [StreamKey(each.account, each.stream) for each, vote in left.items() if vote is None or not vote.kept]:
         yield Remedy(
-            f"No intact copy of {listing(lost)} is known. Run symphony-doctor verify on all nodes with a replica. "
-            "If none is intact, write the affected messages again or restore a backup",
+            f"No intact copy of {listing(each.name for each in lost)} is known. Run symphony-doctor verify on all "
+            "nodes with a replica. If none is intact, write the affected messages again or restore a backup",
             (),
+        )
+        yield restore_from_backup(
+            cluster,
+            lost,
+            lead="Last resort, if no copy is intact",
+            then="This also removes the intact messages that were written after the backup",
+            replaces=True,
         )
 
 

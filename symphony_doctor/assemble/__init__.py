@@ -48,12 +48,13 @@ from symphony_doctor.assemble.reported_settings import with_reported_settings
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.assemble.server_state import unreachable_servers
 from symphony_doctor.model.access import Means, UsedAccess
-from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.cluster import NO_BACKUPS, Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.load_balancer import LoadBalancer
 from symphony_doctor.sources.observation import (
+    BackupDirectory,
     ExtensionAnswers,
     GivenCredentials,
     GivenLog,
@@ -125,6 +126,7 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         client_paths=client_paths((each for each in every if isinstance(each, WalkedPaths)), scope),
         extensions=_best([each.extensions for each in every if isinstance(each, ExtensionAnswers)])
         or scope.no_extensions,
+        backups=_best([each.backups for each in every if isinstance(each, BackupDirectory)]) or NO_BACKUPS,
         credentials=_credentials(claims),
         foreign_servers=foreign_servers(joined, foreign),
         unseen=(*unreachable_addresses(members, answers), *doubles, *unread_logs(given)),

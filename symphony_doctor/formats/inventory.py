@@ -300,7 +300,7 @@ class Choice(Struct, frozen=True):
     def _table(self, name: str) -> tuple[Profile, TomlPath]:
         """Return the table that a field is taken from."""
         own, path = self._tables[-1]
-        together = next((group for group in _GROUPS if name in group), (name,))
+        together: tuple[str, ...] = next((group for group in _GROUPS if name in group), (name,))
         if name == "backups":
             # a profile with its own nodes is another cluster, whose backups must not mix with these
             together = (name, "nodes", "servers", "context")

@@ -10,7 +10,7 @@ from symphony_doctor.model.evidence import Missing
 
 
 class BackupSummary(Struct, frozen=True):
-    """One backup. It has what was acknowledged before ``started_at``, in Unix seconds.
+    """One backup. It has the messages from before ``started_at``, in Unix seconds.
 
     ``system_account`` is the public key that identifies its cluster; it is empty if unknown.
     """

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import Account, AccountFile
+from symphony_doctor.model.backups import Backups, BackupSummary
 from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
@@ -98,6 +99,7 @@ class Kind(StrEnum):
     EXTENSIONS = "extensions"
     PROBE = "probe"
     CLIENT_PATHS = "client_paths"
+    BACKUPS = "backups"
 
 
 CLUSTER_KINDS = frozenset(
@@ -108,12 +110,14 @@ CLUSTER_KINDS = frozenset(
         Kind.EXTENSIONS,
         Kind.PROBE,
         Kind.CLIENT_PATHS,
+        Kind.BACKUPS,
         Kind.EARLIER,
     }
 )
 """The kinds of evidence that belong to no single node."""
 
 ONE_SAMPLE = Missing.of(Reason.ONE_SAMPLE)
+NO_BACKUPS = Missing.of(Reason.NOT_GIVEN, detail="backup directory in the inventory")
 
 
 class ConfiguredRoute(Struct, frozen=True):
@@ -334,6 +338,9 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
     client_paths: Evidence[tuple[ClientPath, ...]] = NOT_ASKED
     """connections as clients make them: to public addresses, WebSocket ports and advertised addresses"""
 
+    backups: Evidence[Backups] = NO_BACKUPS
+    """the backups in the directory that the inventory names"""
+
     def node(self, name: str) -> Node | None:
         """Return the node of that name."""
         return next((node for node in self.nodes if node.name == name), None)
@@ -348,6 +355,12 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
         """Return the account with that public key, by binary search."""
         at = bisect_left(self.accounts, key, key=lambda each: each.key)
         return self.accounts[at] if at < len(self.accounts) and self.accounts[at].key == key else None
+
+    @property
+    def newest_backup(self) -> BackupSummary | None:
+        """Return the newest complete backup of this cluster; ``None`` if none is known."""
+        accounts = frozenset(each.system_account.value for each in self.nodes if isinstance(each.system_account, Seen))
+        return self.backups.value.newest(accounts) if isinstance(self.backups, Seen) else None
 
     @property
     def size(self) -> int:

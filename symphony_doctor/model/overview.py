@@ -197,6 +197,8 @@ class Overview(Struct, frozen=True):
     moments: tuple[Moment, ...] = ()
     verified: Verified | None = None
     probe: ProbeResults | None = None
+    backup_at: float | None = None
+    """the start of the newest complete backup in Unix seconds; 0 without one, ``None`` if unknown"""
 
 
 EMPTY = Overview()

@@ -40,6 +40,7 @@ from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import (
     Address,
+    BackupDirectory,
     GivenCredentials,
     NodeFiles,
     Observation,
@@ -150,7 +151,7 @@ async def collect(
     ]
     systems = {each.place: hosts.files(each) for each in nodes}
     files = await store_state.with_unused(files, systems, deadline)
-    rest: list[Observation] = [*given, *balancers, *_claims(request)]
+    rest: list[Observation] = [*given, *balancers, *_claims(request), *await _backups(request)]
     if not request.network:
         files = await _with_states(files, systems, request, None)
         return with_trust([*await with_stored_copies(request, files, (), hosts, mask), *rest], request.tls.authority)
@@ -235,6 +236,15 @@ async def _with_states(
         is_changing=any(isinstance(each, ServerAnswers) and isinstance(each.greeting, Seen) for each in seen),
     )
     return await request.control.do("stores", "state of the meta group", request.seconds, reading, lambda _: files)
+
+
+async def _backups(request: Request) -> list[BackupDirectory]:
+    if request.backups is None or not request.read_data:
+        return []
+    from symphony_doctor.sources import backup_directory  # noqa: PLC0415 - only where the inventory names one
+
+    reading = partial(backup_directory.collect, request.backups, Deadline.after(request.seconds))
+    return [await request.control.do("backups", "reading manifests", request.seconds, reading, BackupDirectory)]
 
 
 def _claims(request: Request) -> list[GivenCredentials]:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import AccountFile
+from symphony_doctor.model.backups import Backups
 from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
@@ -235,6 +236,12 @@ class WalkedPaths(Struct, frozen=True):
     paths: Evidence[tuple[ClientPath, ...]]
 
 
+class BackupDirectory(Struct, frozen=True):
+    """The contents of the inventory's backup directory."""
+
+    backups: Evidence[Backups]
+
+
 class GivenCredentials(Struct, frozen=True):
     """The public claims of a credentials file that was given."""
 
@@ -256,6 +263,7 @@ Observation: TypeAlias = (
     | UsedAccess
     | StreamListing
     | WalkedPaths
+    | BackupDirectory
 )
 
 

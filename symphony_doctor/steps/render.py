@@ -344,7 +344,7 @@ class _Pass:
         if step.command == "join":
             # its arguments name the nodes; an account is the system account of another identity
             options = (*access.tls, *(own if step.account is not None else access.credentials))
-        elif step.command == "fix" and own:
+        elif step.command in {"fix", "backup"} and own:
             options = (*options, "--repair-creds", own[1])
         return Command((_DOCTOR, step.command, *step.arguments, *options), account=step.account)
 

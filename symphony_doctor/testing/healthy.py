@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.assemble import build_cluster
 from symphony_doctor.model.accounts import Account, AccountFile
+from symphony_doctor.model.backups import Backups, BackupSummary
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, HeldStream, Node
 from symphony_doctor.model.configuration import (
     Setting,
@@ -92,6 +93,7 @@ def _healthy(nodes: int) -> Cluster:
         credentials=Seen((Located(token("user", "U" + "B" * 55, SYSTEM), "system.creds"),), "system.creds"),
         cluster_info=Seen(ClusterInfo(replicas_wanted(nodes)), "cirata.services.cluster.info"),
         extensions=Seen((Extension("catalog", None, ("user.creds",)),), "$SRV.PING"),
+        backups=Seen(Backups("/backups", complete=(BackupSummary("/backups/newest", NOW - 3600, SYSTEM),)), "/backups"),
     )
 
 

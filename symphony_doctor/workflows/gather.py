@@ -163,8 +163,8 @@ async def _earlier(
 
 
 async def observe(request: Request, known: Secrets, hosts: NodeHosts | None = None) -> Cluster:
-    """Gather the state of the cluster once, without connecting as its clients do."""
-    return cluster_of(await gather(replace(request, walks_paths=False), known, hosts))
+    """Gather the state of the cluster once, without connecting as its clients do, and without its backups."""
+    return cluster_of(await gather(replace(request, walks_paths=False, backups=None), known, hosts))
 
 
 async def until_stopped(

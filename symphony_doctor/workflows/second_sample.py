@@ -14,6 +14,7 @@ from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import (
+    BackupDirectory,
     GivenLog,
     LoadBalancerFile,
     NodeFiles,
@@ -31,7 +32,7 @@ _KEEPS_UP: Final = 2.0
 _CHANGING_FILES: Final = frozenset({Kind.ACCOUNT_FILES, Kind.STREAM_DIRECTORIES, Kind.STORE, Kind.LOG})
 """The files that a running server writes."""
 
-_FILES: Final = (NodeFiles, GivenLog, LoadBalancerFile, WalkedPaths)
+_FILES: Final = (NodeFiles, GivenLog, LoadBalancerFile, WalkedPaths, BackupDirectory)
 
 
 async def second_sample(

@@ -58,7 +58,7 @@ PROOFS: Mapping[str, str] = {
     "JS002 _save_open_files": "only-copy-without-files",
     "JS002 restart": "missing-stream-directory",
     "JS003 resubmit": "absent-replica",
-    "JS005 _buckets_missing": "system-bucket-missing",
+    "JS005 _remedies": "system-bucket-missing",
     "JS013 put_back_single_copies": "store-moved-on-two-and-restarted",
     "JS013 use_former_store": "store-moved-and-restarted",
     "JS014 use_own_store": "store-shared",

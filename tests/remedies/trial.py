@@ -33,7 +33,7 @@ from .scenarios import Scenario
 _ROUNDS = 3
 """Reports whose remedies change something, followed one after the other: a repaired cause can uncover another one."""
 
-_LAST_RESORTS = ("Last resort",)
+_LAST_RESORTS = ("Last resort", "If you have a backup")
 _GONE_WITHIN = 60.0
 _SAME_WITHIN = 60.0
 _SWEEP = 35.0

@@ -19,6 +19,7 @@ from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.sources.observation import (
+    BackupDirectory,
     ExtensionAnswers,
     GivenCredentials,
     GivenLog,
@@ -91,7 +92,7 @@ def test_any_observation_comes_back_equal(observation: Observation) -> None:
 
 EVERY = (
     NodeFiles, ServerAnswers, RouteProbe, PortProbe, ResolverPack, LoadBalancerFile, GivenLog, UiAnswers,
-    ServiceAnswer, ExtensionAnswers, GivenCredentials, UsedAccess, StreamListing, WalkedPaths,
+    ServiceAnswer, ExtensionAnswers, GivenCredentials, UsedAccess, StreamListing, WalkedPaths, BackupDirectory,
 )  # fmt: skip
 
 

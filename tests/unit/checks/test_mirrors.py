@@ -90,7 +90,8 @@ def idle(*, mirror: str = "KV_absent", messages: int = 0, settings: tuple[tuple[
 
 def test_js008_fault_an_empty_mirror_of_nothing_can_be_deleted() -> None:
     """The origin does not exist, and the mirror is empty."""
-    inspection, delete = only("JS008", idle()).remedies
+    inspection, restore, delete = only("JS008", idle()).remedies
+    assert restore.lines[-1].endswith("backup restore DIR --account alice --stream KV_absent")
     assert inspection.lines[0].startswith("nats stream info ")
     assert delete.title.startswith("If KV_absent is no longer needed, delete its empty mirror")
     assert delete.lines == (f"nats stream rm {ROLES} -f",)
@@ -108,4 +109,4 @@ def test_js008_fault_an_empty_mirror_of_nothing_can_be_deleted() -> None:
 )
 def test_js008_near_miss_no_other_mirror_is_deleted(cluster: Cluster) -> None:
     """What it holds may be needed, or its origin may come back."""
-    assert len(only("JS008", cluster).remedies) == 1
+    assert not [line for each in only("JS008", cluster).remedies for line in each.lines if " rm " in line]
