@@ -23,7 +23,14 @@ def overview_of(cluster: Cluster) -> Overview:
         moments=moments_of(cluster),
         verified=verified_of(cluster),
         probe=cluster.probe.value if isinstance(cluster.probe, Seen) else None,
+        backup_at=_backup_at(cluster),
     )
+
+
+def _backup_at(cluster: Cluster) -> float | None:
+    if not isinstance(cluster.backups, Seen):
+        return None
+    return newest.started_at if (newest := cluster.newest_backup) is not None else 0.0
 
 
 def _node(node: Node, cluster: Cluster) -> NodeView:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.isolation import Failure, attempt_each, describe, log_traceback
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind
+from symphony_doctor.model.cluster import CLUSTER_KINDS, NO_BACKUPS, Cluster, Kind
 from symphony_doctor.model.earlier_api import is_version_1, results_of, with_shell_lines
 from symphony_doctor.model.evidence import EvidenceMissing, Missing, Reason, State
 from symphony_doctor.model.finding import Finding, Gap
@@ -109,7 +109,7 @@ def _result(check: Check, said: _Said, cluster: Cluster) -> CheckResult:
         explanation=check.explanation,
         gaps=tuple(said.gaps),
         passed_on=_passed_on(said.gaps, cluster) if status is Status.SKIPPED and not check.compares else (),
-        is_applicable=status in {Status.FAILED, Status.CRASHED} or Kind.POD not in check.needs or _has_pods(cluster),
+        is_applicable=status in {Status.FAILED, Status.CRASHED} or _applies(check, cluster),
         is_version_1=is_version_1(check),
     )
 
@@ -117,6 +117,13 @@ def _result(check: Check, said: _Said, cluster: Cluster) -> CheckResult:
 def _passed_on(gaps: Iterable[Gap], cluster: Cluster) -> tuple[str, ...]:
     lacking = {gap.node for gap in gaps}
     return () if None in lacking else tuple(node.name for node in cluster.nodes if node.name not in lacking)
+
+
+def _applies(check: Check, cluster: Cluster) -> bool:
+    """Tell whether the cluster has what a check is about. One that does not apply is not shown as skipped."""
+    if Kind.BACKUPS in check.needs and cluster.backups == NO_BACKUPS:
+        return False
+    return Kind.POD not in check.needs or _has_pods(cluster)
 
 
 def _has_pods(cluster: Cluster) -> bool:

@@ -28,6 +28,7 @@ AREAS: Final = {
     "Streams": ("JS", "DL", "CO", "LG003"),
     "Services": ("UI", "EX", "SY", "LB009"),
     "Load balancer": ("LB",),
+    "Backups": ("BK",),
     "Probe": ("PR",),
 }
 """The areas in the order of the report, each with the codes, or beginnings of codes, of its checks."""

@@ -65,6 +65,7 @@ def to_prometheus(report: Report) -> str:
         gauge("jwt_expiry_timestamp_seconds", "Time at which a JWT expires.", "kind", "subject", "name"),
         (((cluster, each.kind, each.subject, each.name), each.at) for each in report.jwts),
     )
+    _add_backup(report.overview.backup_at, cluster, gauge)
     _add_probe(report.overview.probe, cluster, gauge)
     if report.mutes:
         gauge("muted_findings", "Number of muted findings, including related findings.").labels(cluster).set(
@@ -77,6 +78,12 @@ def to_prometheus(report: Report) -> str:
         for found, _, _ in muted_by(report):
             muted.labels(cluster, *_labels(found)).set(1)
     return generate_latest(registry).decode()
+
+
+def _add_backup(started_at: float | None, cluster: str, gauge: Callable[..., Gauge]) -> None:
+    if started_at is not None:
+        text = "Start of the newest complete backup; 0 if there is none."
+        gauge("backup_timestamp_seconds", text).labels(cluster).set(started_at)
 
 
 def _add_probe(results: ProbeResults | None, cluster: str, gauge: Callable[..., Gauge]) -> None:

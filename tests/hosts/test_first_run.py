@@ -20,8 +20,8 @@ pytestmark = pytest.mark.cluster
 CONNECTING = {"LB005", "LB006", "LB007"}
 """Checks that connect through a load balancer."""
 
-NOT_IN_THE_LAB = {"EX002", "SY004"}
-"""Checks that need extensions in an inventory, and a host name in the JWT of the Symphony account."""
+NOT_IN_THE_LAB = {"BK001", "EX002", "SY004"}
+"""Checks that need backups or extensions in an inventory, and a host name in the JWT of the Symphony account."""
 
 
 @pytest.fixture(scope="module")

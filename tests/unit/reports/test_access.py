@@ -58,7 +58,8 @@ def test_no_node_at_all() -> None:
     text = page(Cluster(0.0, "", (), unseen=("127.0.0.1:1 refuses connections",)))
     assert "no node found" in text
     assert "127.0.0.1:1 refuses connections" in text
-    assert f"0 of {len(installed_checks())} checks can run" in text
+    # BK001 applies only with a backup directory
+    assert f"0 of {len(installed_checks()) - 1} checks can run" in text
 
 
 @pytest.mark.parametrize("width", [1, 40, 80, 300])

@@ -1,0 +1,1 @@
+"""Checks of the backups that the inventory names."""

@@ -1,0 +1,118 @@
+"""The age of the newest backup."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Backups,
+    BackupSummary,
+    Cluster,
+    Doctor,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Inspect,
+    Iterator,
+    Kind,
+    Missing,
+    Remedy,
+    Severity,
+    Subject,
+    check,
+    path_argument,
+    plural,
+)
+
+from ..common.wording import minute_words, time_words
+
+_HOUR = 3600
+_DAY = 24 * _HOUR
+_CLOCK_SKEW = _HOUR
+"""Seconds by which the clock of the host that saves may be ahead."""
+
+_READ_LOG = Remedy(
+    "If the timer saves the backups, check why it failed",
+    (Inspect(("journalctl", "-u", "symphony-doctor-backup", "-n", "50", "--no-pager"), as_root=True),),
+)
+
+
+@check("BK001", name="backup-too-old", severity=Severity.WARNING, needs=(Kind.BACKUPS,))
+def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Finding | Gap]:
+    """The newest complete backup is too old or damaged, or there is none.
+
+    What it means: if streams are deleted or all disks fail, everything that was written since that backup is lost.
+    Replicas do not protect against a deletion.
+
+    How it is seen: the manifests in the directory that the inventory names as backups. The newest complete backup of
+    this cluster started more than most_hours ago. Backups that are running, were interrupted or lack streams do not
+    count. The check applies only if the inventory has that key. It does not read the archives; `backup verify` does.
+
+    What else it could be: the backups are saved on another host, or their file system is not mounted.
+
+    By hand: run `symphony-doctor backup save`, and enable symphony-doctor-backup.timer.
+
+    Verify: `symphony-doctor backup inspect` shows the time of the newest backup.
+    """
+    if isinstance(cluster.backups, Missing):
+        yield Gap(None, cluster.backups)
+        return
+    backups, newest = cluster.backups.value, cluster.newest_backup
+    later = [each for each in backups.unusable if newest is None or each.started_at > newest.started_at]
+    title = _fault(cluster, backups, newest, later, most_hours)
+    if not title:
+        return
+    expected = f"a complete backup within {most_hours:g} hours"
+    found = f"started {time_words(newest.started_at)}" if newest is not None else "none"
+    yield Finding(
+        title=title,
+        detail=f"A restore would lose everything that was written since {time_words(newest.started_at)}."
+        if newest is not None
+        else "Streams that are deleted or lost cannot be restored.",
+        subject=Subject("cluster", "backups"),
+        nodes=(),
+        evidence=(
+            EvidenceEntry("cluster", newest.folder if newest is not None else backups.directory, expected, found),
+            *(
+                EvidenceEntry("cluster", each.folder, "complete", each.damage.why if each.damage else "not complete")
+                for each in later[:1]
+            ),
+        ),
+        remedies=(_save(backups, is_foreign=newest is None and bool(backups.complete)), _READ_LOG),
+    )
+
+
+def _fault(
+    cluster: Cluster, backups: Backups, newest: BackupSummary | None, later: list[BackupSummary], most_hours: float
+) -> str:
+    """Return the title of the finding; empty if the backups are in order."""
+    if not backups.exists:
+        return f"Backup directory {backups.directory} does not exist"
+    if any(each.damage for each in later):
+        return f"The newest backup in {backups.directory} cannot be used"
+    if newest is None:
+        if backups.complete:
+            return f"The backups in {backups.directory} belong to another cluster"
+        return f"No backup in {backups.directory} was completed" if later else f"{backups.directory} has no backup"
+    age = cluster.observed_at - newest.started_at
+    if age < -_CLOCK_SKEW:
+        # it would count as new until that time, however long ago the last backup was saved
+        return f"The newest backup in {backups.directory} has a time in the future"
+    if age <= most_hours * _HOUR:
+        return ""
+    return f"The newest complete backup is {_age_words(age)} old; expected at most {most_hours:g} hours"
+
+
+def _age_words(seconds: float) -> str:
+    if seconds >= 3 * _DAY:
+        return plural(int(seconds // _DAY), "day")
+    return plural(int(seconds // _HOUR), "hour") if seconds >= _HOUR else minute_words(seconds)
+
+
+def _save(backups: Backups, *, is_foreign: bool) -> Remedy:
+    if is_foreign:
+        return Remedy("Set backups in the inventory to a directory for this cluster alone, and save a backup there", ())
+    return Remedy(
+        "Save a backup"
+        if backups.exists
+        else "Mount the file system of the backups, if they have one. Then save a backup",
+        (Doctor("backup", ("save", path_argument(backups.directory))),),
+    )
