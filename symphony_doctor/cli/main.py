@@ -27,6 +27,7 @@ COMMANDS = {
     "fix": "Repair a cluster; view or undo repairs.",
     "credentials": "Write credentials of the system account to a file.",
     "join": "Turn one instance into a cluster, or add nodes, without data loss.",
+    "backup": "Back up a running cluster, check a backup, or restore it.",
     "ok-to-stop": "Check whether nodes can be stopped now.",
     "restart": "Restart nodes one at a time, for example for an upgrade.",
     "bundle": "Collect evidence for support; list or check a bundle.",
