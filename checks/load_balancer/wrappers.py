@@ -30,7 +30,7 @@ _SWITCHES = {
     ("nginx", Wrapper.TLS): "use http:// in proxy_pass, or remove proxy_ssl",
     ("nginx", Wrapper.PROXY): "remove proxy_protocol from this server",
     ("HAProxy", Wrapper.TLS): "remove ssl from the server lines",
-    ("HAProxy", Wrapper.PROXY): "remove send-proxy from the server lines",
+    ("HAProxy", Wrapper.PROXY): "remove send-proxy or send-proxy-v2 from the server lines",
     ("Caddy", Wrapper.TLS): "remove https:// and the tls options from this proxy",
     ("Caddy", Wrapper.PROXY): "remove proxy_protocol from this proxy",
     ("Traefik", Wrapper.TLS): "use http:// for the servers, or remove their option tls",
@@ -65,10 +65,17 @@ def unexpected(
         detail = "The nodes refuse every connection through it."
         if len(refusing) < len(answers):
             detail = f"Every connection through it to {who} fails."
-        if wrapper is Wrapper.PROXY and any(_is_on(node, "proxy_protocol") for node in cluster.nodes):
-            detail += " The setting proxy_protocol applies only to the NATS port, and in 2.12.8 only without TLS."
+        fault = f"{verb} not expect it"
+        is_set = any(_is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in refusing)
+        if wrapper is Wrapper.PROXY and is_set:
+            fault = "cannot read it"
+            detail += (
+                " In their version, proxy_protocol does not work on a port with TLS. In nats-server 2.15.1 it does."
+                if service is Service.NATS
+                else " The setting proxy_protocol applies only to the NATS port."
+            )
         yield Finding(
-            title=f"{forwarding.title} uses {wrapper} toward {who}, which {verb} not expect it",
+            title=f"{forwarding.title} uses {wrapper} toward {who}, which {fault}",
             detail=detail,
             subject=Subject("setting", f"{placed.path}: {forwarding.title}: {wrapper.name}"),
             nodes=(),

@@ -177,3 +177,9 @@ def test_lb004_near_miss_tls_on_both_sides() -> None:
     text = ENDS_TLS.replace("proxy_pass nats_backend;", "proxy_pass nats_backend; proxy_ssl on;")
     assert outcome("LB004", configured({"tls.handshake_first": "true"}, tls=True), text) == (Status.PASSED, "")
     assert len(findings("LB004", configured({}, tls=True), text)) == 1
+
+
+def test_a_node_with_the_setting_is_not_said_to_lack_it() -> None:
+    (found,) = findings("LB004", configured({"proxy_protocol": "true"}, tls=True, version="2.12.2"), WITH_HEADER)
+    assert found.title.endswith("toward the nodes, which cannot read it")
+    assert "does not work on a port with TLS" in found.detail
