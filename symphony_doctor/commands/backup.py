@@ -2,9 +2,157 @@
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
 import click
+
+from symphony_doctor.cli.option_groups import GroupedCommand
+from symphony_doctor.cli.repair_options import read_repair_options
+from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.commands import run as diagnosis
+from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.output import print_document, write_clean
+from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.formats.printable import printable
+from symphony_doctor.workflows.diagnose import new_secrets
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from symphony_doctor.backup.identity import Encryption
+
+_ACCESS: Final = {*EVIDENCE} - {"offline"}
+_PATH: Final = UserPath()
+_DIRECTORY: Final = click.argument("directory", metavar="DIR", type=_PATH)
+_JSON: Final = click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
 
 
 @click.group("backup")
 def command() -> None:
     """Back up a running cluster, check a backup, or restore it."""
+
+
+@command.command("save", cls=GroupedCommand, params=[it for it in diagnosis.command.params if it.name in _ACCESS])
+@click.argument("directory", metavar="[DIR]", type=_PATH, required=False)
+@click.option(
+    "--recipient",
+    "recipients",
+    multiple=True,
+    metavar="KEY",
+    help="Encrypt the identity to this public key of age or SSH (repeatable).",
+)
+@click.option("--passphrase-file", metavar="FILE", type=_PATH, help="Encrypt the identity with this passphrase.")
+@click.option("--keep", metavar="N", type=click.IntRange(1), help="Afterwards remove all backups but the newest N.")
+@click.option("--exclude", multiple=True, metavar="ACCOUNT[/STREAM]", help="Leave this out (repeatable).")
+@click.option(
+    "--repair-creds", multiple=True, metavar="FILE", type=_PATH, help="Credentials of an account (repeatable)."
+)
+@click.option(
+    "--temporary-keys",
+    is_flag=True,
+    help="For accounts without credentials, use a temporary signing key. Needs an operator seed in symphony.config.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the plan without writing anything.")
+@click.option("--yes", is_flag=True, help="Do not ask before --temporary-keys and --keep.")
+@click.option("--journal", metavar="DIR", type=_PATH, help="Directory of the repair journal.")
+@_JSON
+def save(
+    directory: Path | None,
+    recipients: tuple[str, ...],
+    passphrase_file: Path | None,
+    keep: int | None,
+    exclude: tuple[str, ...],
+    is_json: bool,
+    **options: Any,  # noqa: ANN401 - as click hands them over
+) -> int:
+    """Back up all streams, consumers, accounts and configuration files of a running cluster.
+
+    Each backup is a new folder in DIR, which defaults to `backups` in the inventory. An interrupted backup continues
+    with the same command. The exit status is 1 if the backup is incomplete.
+
+    \b
+    Examples:
+      symphony-doctor backup save /var/backups/symphony --temporary-keys
+      symphony-doctor backup save /var/backups/symphony --dry-run
+    """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.workflows import backup_save
+    from symphony_doctor.workflows.repair import print_message
+
+    encryption = _encryption(recipients, passphrase_file)
+    access = {name: options.pop(name) for name in _ACCESS}
+    request = request_of(**access, offline=False, load_balancers=(), logs=(), bundles=())
+    directory = directory or request.backups
+    if directory is None:
+        raise UsageError("specify DIR, or set `backups` in the inventory")
+    repair_options = read_repair_options(**options, yes_destructive=(), lost=())
+    wanted = backup_save.SaveRequest(request, repair_options, directory.absolute(), encryption, keep, exclude)
+    known = new_secrets()
+
+    def tell(text: str) -> None:
+        print_message(text, known, lambda line: click.echo(line, err=is_json))
+
+    document = run_interruptible(backup_save.save(wanted, known, tell))
+    if is_json:
+        write_clean(json.dumps(document, indent=2) + "\n", known)
+    return 0 if document["whole"] else 1
+
+
+def _encryption(recipients: tuple[str, ...], passphrase_file: Path | None) -> Encryption | None:
+    from symphony_doctor.backup.identity import Encryption
+    from symphony_doctor.sources.backups import reason_of
+
+    if passphrase_file is None:
+        return Encryption(recipients) if recipients else None
+    if recipients:
+        raise UsageError("--recipient cannot be used with --passphrase-file")
+    try:
+        passphrase = passphrase_file.read_text("utf-8").rstrip("\r\n")
+    except (OSError, UnicodeError) as error:
+        why = reason_of(error) if isinstance(error, OSError) else "not UTF-8"
+        raise InputError(f"--passphrase-file: cannot read {passphrase_file}: {why}") from None
+    if not passphrase.strip():
+        raise InputError(f"--passphrase-file: {passphrase_file} is empty")
+    return Encryption(passphrase=passphrase)
+
+
+@command.command("inspect")
+@_DIRECTORY
+@click.option("--accounts", "is_brief", is_flag=True, help="List only the accounts, without their streams.")
+@_JSON
+def inspect(directory: Path, *, is_brief: bool, is_json: bool) -> int:
+    """List the contents of a backup. DIR is its folder, or a directory whose newest complete backup is used."""
+    import msgspec
+
+    from symphony_doctor.backup.save_text import contents_lines, summary
+    from symphony_doctor.formats.backup_manifest import INCOMPLETE, PARTIAL
+    from symphony_doctor.sources.backups import folders_in, open_backup
+
+    backup = open_backup(directory)
+    suffixes = ("", INCOMPLETE, PARTIAL) if backup.folder != directory else ()
+    others = sorted({each for it in suffixes for each in folders_in(directory, it)} - {backup.folder}, reverse=True)
+    document = {**summary(backup), "others": [*map(str, others)], "manifest": msgspec.to_builtins(backup.manifest)}
+    _print(document if is_json else contents_lines(backup, others, is_detailed=not is_brief))
+    return 0 if backup.manifest.is_whole else 1
+
+
+@command.command("verify")
+@_DIRECTORY
+@_JSON
+def verify(directory: Path, *, is_json: bool) -> int:
+    """Compare the files of a backup with their digests. The exit status is 1 if it is damaged or incomplete."""
+    from symphony_doctor.backup.digests import damaged_files
+    from symphony_doctor.backup.save_text import summary, verified_lines
+    from symphony_doctor.sources.backups import open_backup
+
+    backup = open_backup(directory)
+    damaged = damaged_files(backup)
+    document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
+    _print(document if is_json else verified_lines(backup, damaged))
+    return 0 if backup.manifest.is_whole and not damaged else 1
+
+
+def _print(output: dict[str, Any] | Iterable[str]) -> None:
+    print_document((json.dumps(output, indent=2) if isinstance(output, dict) else printable("\n".join(output))) + "\n")

@@ -94,7 +94,7 @@ async def read_copies(system: Client, account: str) -> Copies:
         return 1 + max((each.remotes for each in found), default=0)
 
     states = await _ask_all(system, _VARZ, b"", varz, size)
-    held = await _ask_all(system, _LOOKUP.format(account), b"", bytes, lambda _: size(states))
+    held = await look_up(system, account, size(states))
     return Copies(
         account=account,
         trusted=frozenset.intersection(*(each.signers for each in states)) if states else frozenset(),
@@ -105,6 +105,11 @@ async def read_copies(system: Client, account: str) -> Copies:
         responded=min(len(states), len(held)),
         servers=size(states),
     )
+
+
+async def look_up(system: Client, account: str, servers: int) -> list[bytes]:
+    """Return the response of each resolver to a request for an account's JWT; it is empty without a JWT."""
+    return await _ask_all(system, _LOOKUP.format(account), b"", bytes, lambda _: servers)
 
 
 async def push(system: Client, jwt: Jwt, servers: int) -> str:

@@ -124,7 +124,7 @@ def open_backup(path: Path) -> Backup:
             return backup
         incomplete.append(folder)
     if incomplete:
-        raise BadBackupError(f"{path} has no whole backup. To use an incomplete one, specify {incomplete[0]}")
+        raise BadBackupError(f"{path} has no complete backup. To use an incomplete one, specify {incomplete[0]}")
     if partial:
         return read_backup(partial[0])
     raise BadBackupError(f"{path} contains no backup of symphony-doctor")

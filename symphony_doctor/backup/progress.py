@@ -1,0 +1,44 @@
+"""The progress of a backup, with an estimate of the remaining time."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.reports._words import duration
+
+_STREAM: Final = 1024 * 1024
+"""The requests for one stream take about as long as this many bytes."""
+
+
+class Progress:
+    """The streams and the stored bytes that are done. An archive is compressed, so its stream can end early."""
+
+    def __init__(self, streams: int, size: int, clock: Callable[[], float] = time.monotonic) -> None:
+        self._streams, self._size, self._clock = streams, size, clock
+        self._began = clock()
+        self._ended = self._done = self._reused = 0
+        self._running: dict[object, int] = {}
+
+    def advance(self, stream: object, count: int, size: int) -> None:
+        """Count received bytes of a stream that stores ``size`` bytes."""
+        self._running[stream] = min(size, self._running.get(stream, 0) + count)
+
+    def end(self, stream: object, size: int) -> None:
+        """Count a stream as done. If nothing was received for it, it does not count for the speed."""
+        self._reused += 0 if stream in self._running else size
+        self._running.pop(stream, None)
+        self._ended += 1
+        self._done += size
+
+    def line(self) -> str:
+        """Return the state in one line."""
+        done = self._done + sum(self._running.values())
+        streams, size = max(self._streams, self._ended), max(self._size, done)
+        text = f"{self._ended:,} of {streams:,} streams, {size_words(done)} of {size_words(size)}"
+        work, left = done - self._reused + _STREAM * self._ended, size - done + _STREAM * (streams - self._ended)
+        if not work or not left:
+            return text
+        return f"{text}, about {duration(max(1.0, (self._clock() - self._began) * left / work))} left"

@@ -1,0 +1,165 @@
+"""Texts and JSON documents of ``backup save``, ``backup inspect`` and ``backup verify``."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from symphony_doctor.backup.save_plan import NO_ACCESS, SavePlan
+from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import cut_middle, first_few, plural
+from symphony_doctor.reports._words import one_line
+from symphony_doctor.sources.backups import Backup
+
+_MOST: Final = 8
+
+
+def names_of(manifest: Manifest) -> dict[str, str]:
+    """Return the name of each account by its public key."""
+    return {each.id: each.name for each in manifest.accounts}
+
+
+def plan_lines(plan: SavePlan, directory: Path, free: int, names: Mapping[str, str]) -> Iterator[str]:
+    """Yield what a backup will do."""
+    streams = plan.streams
+    size = size_words(sum(each.size for each in streams))
+    yield f"Back up {plural(len(streams), 'stream')} of {plural(len(plan.accounts), 'account')} ({size}) to {directory}"
+    if unchanged := sum(not each.space for each in streams):
+        yield f"  Saved before, and probably unchanged: {plural(unchanged, 'stream')}"
+    yield f"  Space: about {size_words(plan.space)} needed, {size_words(free)} available"
+    if plan.temporary_keys:
+        yield f"  A temporary signing key is added to {plural(len(plan.temporary_keys), 'account')}, and removed again"
+    if plan.missing:
+        yield "  The backup will be incomplete:"
+        yield from (f"  {line}" for line in missing_lines(plan.missing, names))
+
+
+def missing_lines(missing: Iterable[Omission], names: Mapping[str, str]) -> Iterator[str]:
+    """Yield the parts that a backup lacks, with the reasons."""
+    every = list(missing)
+    if locked := [one_line(names.get(each.account) or each.account) for each in every if each.reason == NO_ACCESS]:
+        yield f"  No credentials for {plural(len(locked), 'account')}: {first_few(locked, 3)}"
+        yield "  Use --temporary-keys, or --repair-creds FILE for each account"
+    others = [each for each in every if each.reason != NO_ACCESS]
+    for each in others[:_MOST]:
+        account = f"account {names.get(each.account) or each.account}"
+        yield "  " + one_line(f"{f'Stream {each.stream} of' if each.stream else 'The'} {account}: {each.reason}")
+    if len(others) > _MOST:
+        yield f"  and {len(others) - _MOST} more"
+
+
+def plan_document(plan: SavePlan, directory: Path, free: int) -> dict[str, Any]:
+    """Return the plan for ``--dry-run --json``."""
+    return {
+        "dry_run": True,
+        "directory": str(directory),
+        "whole": not plan.missing,
+        "accounts": len(plan.accounts),
+        "streams": len(plan.streams),
+        "bytes_needed": plan.space,
+        "bytes_available": free,
+        "temporary_keys": list(plan.temporary_keys),
+        "missing": msgspec.to_builtins(plan.missing),
+        "warnings": list(plan.warnings),
+    }
+
+
+def summary(backup: Backup) -> dict[str, Any]:
+    """Return the keys that all documents about a backup have."""
+    manifest = backup.manifest
+    return {
+        "path": str(backup.folder),
+        "whole": manifest.is_whole,
+        "started_at": msgspec.to_builtins(manifest.started_at),
+        "accounts": len(manifest.accounts),
+        "streams": len(manifest.streams),
+        "linked": sum(each.is_linked for each in manifest.streams),
+        "messages": sum(each.messages for each in manifest.streams if each.files),
+        "bytes": sum(each.size for each in manifest.files()),
+        "has_identity": manifest.identity is not None,
+        "missing": msgspec.to_builtins(manifest.missing),
+        "warnings": list(manifest.warnings),
+    }
+
+
+def _totals(backup: Backup) -> str:
+    found = summary(backup)
+    counts = (
+        f"{found[f'{word}s']:,} {word}{'s' * (found[f'{word}s'] != 1)}" for word in ("account", "stream", "message")
+    )
+    return f"{', '.join(counts)}, {size_words(found['bytes'])}"
+
+
+def _gaps(manifest: Manifest) -> Iterator[str]:
+    yield from (f"Warning: {one_line(each)}" for each in manifest.warnings)
+    if manifest.missing:
+        yield "Missing from the backup:"
+        yield from missing_lines(manifest.missing, names_of(manifest))
+
+
+def saved_lines(backup: Backup, removed: Iterable[Path]) -> Iterator[str]:
+    """Yield the result of a backup. The last line is the verdict."""
+    linked = sum(each.is_linked for each in backup.manifest.streams)
+    yield f"Saved {_totals(backup)}"
+    if linked:
+        yield f"Unchanged and linked from an earlier backup: {plural(linked, 'stream')}"
+    if names := [each.name for each in removed]:
+        yield f"Removed {plural(len(names), 'old backup')}: {first_few(names, 2)}"
+    yield from _gaps(backup.manifest)
+    yield f"The backup is {'complete' if backup.manifest.is_whole else 'INCOMPLETE'}: {backup.folder}"
+
+
+def contents_lines(backup: Backup, others: Iterable[Path], *, is_detailed: bool) -> Iterator[str]:
+    """Yield the contents of a backup: its accounts, or with ``is_detailed`` its streams."""
+    manifest, names = backup.manifest, names_of(backup.manifest)
+    by_account = defaultdict(list)
+    for each in manifest.streams:
+        by_account[names[each.account] or each.account, each.account].append(each)
+    yield _row("ACCOUNT / STREAM", "MESSAGES", "LAST SEQ", "CONSUMERS", "SIZE")
+    for (name, _), streams in sorted(by_account.items()):
+        yield _streams_row(f"{cut_middle(one_line(name), 20)} ({plural(len(streams), 'stream')})", streams, "")
+        for each in streams if is_detailed else ():
+            yield _streams_row(f"  {one_line(each.name)}", [each], f"{each.last_seq:,}")
+    yield ""
+    yield f"Backup:    {backup.folder}"
+    yield f"Started:   {manifest.started_at:%Y-%m-%d %H:%M:%S %Z}"
+    nodes = first_few((f"{each.name} {each.version}".strip() for each in manifest.nodes), 5)
+    yield "Cluster:   " + one_line(f"{manifest.cluster or 'standalone'} ({nodes})")
+    yield f"Contents:  {_totals(backup)}"
+    identity = manifest.identity
+    keys = identity and (plural(len(identity.recipients), "recipient") if identity.recipients else "a passphrase")
+    yield f"Identity:  {f'encrypted to {keys}' if keys else 'not included'}"
+    if more := [each.name for each in others]:
+        yield f"Others:    {first_few(more, 3)}"
+    yield "Streams are consistent one by one, not with each other."
+    yield from _gaps(manifest)
+    yield f"The backup is {'complete' if manifest.is_whole else 'INCOMPLETE'}."
+
+
+def _streams_row(name: str, streams: list[SavedStream], last: str) -> str:
+    saved = [each for each in streams if each.files]
+    size = size_words(sum(file.size for each in saved for file in each.files), is_short=True) if saved else "definition"
+    consumers = sum(len(each.consumers) for each in streams)
+    return _row(name, f"{sum(each.messages for each in saved):,}", last, f"{consumers:,}", size)
+
+
+def _row(name: str, messages: str, last: str, consumers: str, size: str) -> str:
+    return f"{name:<34} {messages:>11} {last:>11} {consumers:>9} {size:>10}"
+
+
+def verified_lines(backup: Backup, damaged: Mapping[str, str]) -> Iterator[str]:
+    """Yield the result of the verification of the digests."""
+    manifest = backup.manifest
+    yield f"{backup.folder}: {_totals(backup)}"
+    yield from _gaps(manifest)
+    yield from (f"  {path}: {why}" for path, why in damaged.items())
+    count = plural(sum(1 for _ in manifest.files()), "file")
+    if damaged:
+        yield f"The backup is DAMAGED: {len(damaged)} of {count} differ from the manifest."
+    else:
+        yield f"The digests of {count} match{'' if manifest.is_whole else ', but the backup is INCOMPLETE'}."

@@ -1,0 +1,200 @@
+"""Saving one stream to a directory, in the layout of ``nats backup``."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import os
+import shutil
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, BinaryIO, Final, Literal
+
+from msgspec.structs import replace
+from nats.aio.client import Client
+
+from symphony_doctor.backup.memory_streams import read_messages, state_entries
+from symphony_doctor.backup.stream_state import LiveStream, read_stream
+from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
+from symphony_doctor.formats.nats import stream_archive
+from symphony_doctor.formats.nats.s2 import S2Error
+from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, chunks_of
+from symphony_doctor.remedies.jetstream_requests import RequestFailed
+from symphony_doctor.remedies.stream_backup import snapshot
+
+Advance = Callable[[int], None]
+
+_BATCH: Final = 2 * 1024 * 1024
+"""Bytes that a thread hashes and writes while the next ones arrive."""
+
+_UNSUPPORTED: Final = "no impl"
+"""The error of a server before 2.15 for the snapshot of a memory stream."""
+
+
+def make_directory(path: Path) -> None:
+    """Create a directory and its parents, all private."""
+    if not path.is_dir():
+        make_directory(path.parent)
+        path.mkdir(mode=0o700, exist_ok=True)
+
+
+def create(path: Path) -> BinaryIO:
+    """Create a private file. An existing one is unlinked first, because an earlier backup can share it."""
+    make_directory(path.parent)
+    path.unlink(missing_ok=True)
+    return os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), "r+b")
+
+
+def write_file(root: Path, path: str, content: bytes) -> SavedFile:
+    """Write a small private file, without a sync, and return its entry."""
+    with create(root / path) as file:
+        file.write(content)
+    return SavedFile(path, len(content), hashlib.sha256(content).hexdigest())
+
+
+def entry_of(account: str, stream: LiveStream, head: Mapping[str, Any]) -> SavedStream:
+    """Return the entry of a stream without files. ``head`` has its ``config`` and ``state``."""
+    state = head["state"]
+    return SavedStream(
+        account=account,
+        name=head["config"]["name"],
+        config=head["config"],
+        messages=state["messages"],
+        bytes=state["bytes"],
+        first_seq=state["first_seq"],
+        last_seq=state["last_seq"],
+        saved_at=datetime.now(UTC),
+        method="definition",
+        created=stream.info["created"],
+        consumers=stream.saved_consumers,
+    )
+
+
+async def save_stream(
+    client: Client,
+    account: str,
+    name: str,
+    root: Path,
+    relative: str,
+    before: LiveStream | None = None,
+    advance: Advance = lambda _: None,
+) -> SavedStream:
+    """Save a stream to the directory ``root / relative``, which is replaced. Its files are not synced.
+
+    ``before`` is its state, if that was just read. ``advance`` gets the bytes as they are written. Raises
+    ``RequestFailed`` and ``OSError``, and then leaves no files.
+    """
+    before = before or await read_stream(client, name)
+    shutil.rmtree(root / relative, ignore_errors=True)
+    try:
+        return await _save(client, account, before, root, relative, advance)
+    except BaseException:
+        shutil.rmtree(root / relative, ignore_errors=True)
+        raise
+
+
+async def _save(
+    client: Client, account: str, before: LiveStream, root: Path, relative: str, advance: Advance
+) -> SavedStream:
+    name = before.config["name"]
+    method: Literal["snapshot", "messages"] = "snapshot"
+    with create(part := root / relative / "stream.part") as file:
+        try:
+            head, kind, digest = await _receive(client, name, file, advance)
+            last = head["state"]["last_seq"]
+        except RequestFailed as error:
+            if _UNSUPPORTED not in str(error):
+                raise
+            method, kind, digest = "messages", ENTRIES, ""
+            head = {key: before.info[key] for key in ("config", "state")}
+            file.write(S2_HEAD + chunks_of(MAGIC + b"".join(each.encode() for each in state_entries(before))))
+            last = max(before.last, await _append(client, name, file, head["state"]["first_seq"], before.last, advance))
+        after = await read_stream(client, name)
+        if min(last, after.last) < before.last:
+            raise RequestFailed(f"cannot back up stream {name}: it was recreated, or its new leader is behind")
+        if method == "snapshot" and kind == ENTRIES and after.last > last and _overwrites(after.config):
+            _remove_end(file, name)
+            last, digest = max(last, await _append(client, name, file, last + 1, after.last, advance)), ""
+        size = file.seek(0, os.SEEK_END)
+        if not digest:
+            file.flush()
+            digest = await asyncio.to_thread(_digest_of, part)
+    part.rename(part.with_name(kind))
+    meta = write_file(root, f"{relative}/{META}", json.dumps(head, indent=2).encode())
+    return replace(
+        entry_of(account, before, head),
+        last_seq=last,
+        method=method,
+        meta=meta,
+        archive=SavedFile(f"{relative}/{kind}", size, digest),
+        fingerprint=before.fingerprint if before.fingerprint == after.fingerprint else "",
+    )
+
+
+async def _receive(client: Client, name: str, file: BinaryIO, advance: Advance) -> tuple[dict[str, Any], str, str]:
+    """Write the server's snapshot to a file. Return its ``config`` and ``state``, its file name, and its digest."""
+    digest, batch, size = hashlib.sha256(), list[bytes](), 0
+    writing: asyncio.Future[None] | None = None
+
+    def write(chunks: list[bytes]) -> None:
+        for chunk in chunks:
+            digest.update(chunk)
+            file.write(chunk)
+
+    try:
+        async with snapshot(client, name) as (head, chunks):
+            async for chunk in chunks:
+                batch.append(chunk)
+                size += len(chunk)
+                advance(len(chunk))
+                if size >= _BATCH:
+                    if writing is not None:
+                        await writing
+                    writing, batch, size = asyncio.get_running_loop().run_in_executor(None, write, batch), [], 0
+    finally:
+        if writing is not None:
+            await writing
+    write(batch)
+    file.seek(0)
+    kind = stream_archive.name_of(file.read(64))
+    if flaw := stream_archive.flaw_of(file, kind):
+        raise RequestFailed(f"cannot back up stream {name}: the server's snapshot is not complete: {flaw}")
+    return head, kind, digest.hexdigest()
+
+
+def _digest_of(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _overwrites(config: Mapping[str, Any]) -> bool:
+    """Tell whether a new message can replace an old one of its subject.
+
+    A snapshot of NATS 2.15 ends at the sequence of its start, and skips what is deleted while it runs. So it lacks both
+    values of a key that is overwritten meanwhile.
+    """
+    return config.get("max_msgs_per_subject", -1) > 0 or bool(config.get("allow_rollup_hdrs"))
+
+
+def _remove_end(file: BinaryIO, name: str) -> None:
+    """Remove the entry that ends an archive, so that messages can be appended."""
+    try:
+        start, tail = stream_archive.tail_of(file, len(END))
+    except S2Error as error:
+        raise RequestFailed(f"cannot back up stream {name}: the server's snapshot is not valid: {error}") from None
+    if not tail.endswith(END):
+        raise RequestFailed(f"cannot back up stream {name}: the server's snapshot is not complete")
+    file.truncate(file.seek(start))
+    file.write(chunks_of(tail.removesuffix(END)))
+
+
+async def _append(client: Client, name: str, file: BinaryIO, first: int, last: int, advance: Advance) -> int:
+    """Append the messages from ``first`` to ``last`` or later, and the end. Return the last sequence among them."""
+    written = 0
+    async for batch in read_messages(client, name, first, last):
+        advance(file.write(chunks_of(b"".join(each.encode() for each in batch))))
+        written = batch[-1].sequence if batch else written
+    file.write(chunks_of(END))
+    return written

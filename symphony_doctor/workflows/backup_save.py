@@ -1,0 +1,272 @@
+"""``backup save``: look at the cluster, plan, ask, and write the backup."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import sys
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor import __version__
+from symphony_doctor.backup import folder as folders
+from symphony_doctor.backup.identity import Encryption, encrypt_identity
+from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node
+from symphony_doctor.backup.progress import Progress
+from symphony_doctor.backup.save_plan import SavePlan, plan_save
+from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_lines, summary
+from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accounts, usable_space
+from symphony_doctor.backup.stream_copy import make_directory, write_file
+from symphony_doctor.console.output import is_screen
+from symphony_doctor.console.prompts import confirm
+from symphony_doctor.errors import DoctorError, UsageError
+from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedIdentity
+from symphony_doctor.model.action import Access, RepairRefused
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.keys import operators_of, system_account
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import first_few
+from symphony_doctor.remedies import journal as journals
+from symphony_doctor.remedies.access import RepairAccess, log_in, missing_credentials
+from symphony_doctor.remedies.executor import endpoints_of
+from symphony_doctor.remedies.lock import locked
+from symphony_doctor.remedies.repair_options import RepairOptions
+from symphony_doctor.remedies.resolvers import SUBJECTS
+from symphony_doctor.remedies.step_io import connect
+from symphony_doctor.remedies.temporary_keys import TemporaryKeys
+from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.backups import Backup, reason_of
+from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.gather import observe
+from symphony_doctor.workflows.repair import cluster_title, open_journal, with_absolute_paths
+from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
+
+ACTION: Final = "backup.save"
+
+_LASTS: Final = 24 * 3600.0
+"""Seconds for which the backup's users are valid: a server closes the connection of a user that expires."""
+
+_REDRAW: Final = 0.5
+_LOG_EVERY: Final = 10.0
+
+
+class NotSavedError(DoctorError):
+    """The backup could not be written."""
+
+    exit_code = 1
+
+
+class UnreachableError(DoctorError):
+    """The cluster cannot be backed up in its state, or with this access."""
+
+    exit_code = 3
+
+
+class SaveRequest(Struct, frozen=True):
+    """What to save, and where. ``keep`` is the number of backups to keep; ``None`` keeps all."""
+
+    request: Request
+    options: RepairOptions
+    directory: Path
+    encryption: Encryption | None = None
+    keep: int | None = None
+    exclude: tuple[str, ...] = ()
+
+
+class _Prepared(Struct, frozen=True):
+    cluster: Cluster
+    access: RepairAccess
+    plan: SavePlan
+    nodes: Sequence[NodeFiles]
+    interrupted: Path | None
+    earlier: folders.EarlierCopies
+
+
+async def save(wanted: SaveRequest, known: Secrets, tell: Callable[[str], None]) -> dict[str, Any]:
+    """Back up a cluster, and return the JSON document of the result. Raises ``DoctorError``."""
+    request = replace(with_absolute_paths(wanted.request), read_logs=False, walks_paths=False)
+    wanted, directory = replace(wanted, request=request), wanted.directory
+    journal = open_journal(
+        (wanted.options.journal or journals.default_directory(request.environment)).absolute(), known
+    )
+    try:
+        if (directory / MANIFEST).exists():
+            raise UsageError(f"{directory} is a backup. Specify the directory that contains it")
+        started_at = datetime.now(UTC)
+        cluster = await observe(request, known)
+        access = repair_access_of(request, wanted.options, cluster)
+        _require_cluster(cluster, access)
+        with ExitStack() as stack:
+            if not wanted.options.dry_run:
+                make_directory(directory)
+                journal.prepare()
+                stack.enter_context(locked([journal.directory, directory]))
+            prepared = await _prepare(wanted, cluster, access)
+            free = _show_plan(wanted, prepared, tell)
+            if wanted.options.dry_run:
+                return plan_document(prepared.plan, directory, free)
+            _confirm(wanted, prepared.plan)
+            keys = TemporaryKeys(access, journal, tell, request.seconds, cluster_title(cluster))
+            note = _journal_writer(journal, directory, keys.name)
+            note(journals.PLANNED, "")
+            try:
+                backup = await _write(wanted, prepared, keys, started_at, known)
+            except (DoctorError, OSError, RepairRefused) as error:
+                with suppress(DoctorError):
+                    note(journals.FAILED, str(error))
+                raise
+            note(journals.DONE if backup.manifest.is_whole else journals.FAILED, str(backup.folder))
+            removed = folders.outdated(directory, wanted.keep, backup.manifest) if wanted.keep else []
+            folders.remove_backups(directory, removed)
+    except OSError as error:
+        raise NotSavedError(f"cannot write the backup to {directory}: {reason_of(error)}") from None
+    except RepairRefused as error:
+        raise UnreachableError(f"cannot back up the cluster: {error}") from None
+    tell("\n".join(saved_lines(backup, removed)))
+    return {**summary(backup), "removed": [str(each) for each in removed]}
+
+
+def _require_cluster(cluster: Cluster, access: RepairAccess) -> None:
+    """Raise ``RepairRefused`` unless the servers can list all accounts and their streams."""
+    system = system_account(cluster)
+    if not any(each.is_up for each in cluster.nodes):
+        raise RepairRefused("no node is running. A backup needs a running cluster")
+    if system is None or not access.has_key(system, cluster):
+        raise RepairRefused(missing_credentials(system, cluster) if system else "use --creds with the system account")
+    views = [each.jetstream.value for each in cluster.nodes if isinstance(each.jetstream, Seen)]
+    if not any(each.enabled for each in views):
+        raise RepairRefused("no server reports its streams. Run `symphony-doctor run` for the reason")
+    if all(each.meta is not None and not each.meta.leader for each in views if each.enabled):
+        raise RepairRefused("the meta group has no leader. Run `symphony-doctor run` for the reason")
+
+
+def _operators(cluster: Cluster) -> tuple[str, ...]:
+    return tuple(sorted({each.subject for each in operators_of(cluster)}))
+
+
+async def _prepare(wanted: SaveRequest, cluster: Cluster, access: RepairAccess) -> _Prepared:
+    backups, interrupted = folders.latest_backups(wanted.directory), folders.interrupted_in(wanted.directory)
+    for each in backups[:1]:
+        if each.manifest.operators and not {*each.manifest.operators} & {*_operators(cluster)}:
+            raise UsageError(f"{each.folder} is a backup of a cluster with another operator. Use another directory")
+    earlier = folders.earlier_copies(interrupted, backups)
+    shells = shells_of(wanted.request, wanted.options, cluster)
+    nodes = await asyncio.gather(*(read_node_files(each, shells.get(each.name)) for each in cluster.nodes))
+    plan = plan_save(cluster, access, earlier, wanted.exclude)
+    plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(nodes, wanted.encryption)))
+    return _Prepared(cluster, access, plan, nodes, interrupted, earlier)
+
+
+def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None) -> Iterator[str]:
+    if not any(each.found for each in nodes):
+        yield "The identity is not included, because no node's files were read. Use --node DIR"
+        return
+    if encryption is None:
+        yield "The identity is not included. Use --recipient or --passphrase-file, or keep symphony.config elsewhere"
+    if absent := [each.node.name for each in nodes if not each.found]:
+        yield f"The configuration of {first_few(absent, 5)} is not included. Use --ssh or --node"
+    for each in (each for each in nodes if each.found and each.unread):
+        yield f"Cannot read {first_few(each.unread, 3)} on {each.node.name}"
+
+
+def _show_plan(wanted: SaveRequest, prepared: _Prepared, tell: Callable[[str], None]) -> int:
+    """Show the plan, and return the available bytes. Raises ``NoSpaceError``."""
+    plan, free = prepared.plan, usable_space(wanted.directory)
+    lines = [*plan_lines(plan, wanted.directory, free, {each.key: each.name for each in prepared.cluster.accounts})]
+    lines += [f"  Continue the interrupted backup {prepared.interrupted.name}"] if prepared.interrupted else []
+    lines += [f"  Then remove all backups but the newest {wanted.keep}"] if wanted.keep else []
+    lines += [f"Warning: {each}" for each in plan.warnings] if wanted.options.dry_run else []
+    tell("\n".join(lines))
+    if plan.space > free:
+        raise NoSpaceError(
+            f"{wanted.directory} has {size_words(free)} available; the backup needs about {size_words(plan.space)}. "
+            "Free some space, or use another directory"
+        )
+    return free
+
+
+def _confirm(wanted: SaveRequest, plan: SavePlan) -> None:
+    """Ask only if the backup changes something besides its own folder."""
+    if wanted.options.yes or not (plan.temporary_keys or wanted.keep):
+        return
+    if not sys.stdin.isatty():
+        raise UsageError("not a terminal, so nothing was saved; use --yes to apply the plan")
+    if not confirm("Apply this plan?"):
+        raise click.Abort
+
+
+def _journal_writer(journal: journals.Journal, directory: Path, cluster: str) -> Callable[[str, str], None]:
+    step = f"backup-{secrets.token_hex(3)}"
+
+    def note(phase: str, words: str) -> None:
+        title, place = f"Back up the cluster to {directory}", {"directory": str(directory)}
+        entry = journals.Entry(journals.now(), step, phase, ACTION, title, str(directory), "", place)
+        journal.append(replace(entry, words=words, cluster=cluster))
+
+    return note
+
+
+async def _write(
+    wanted: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, known: Secrets
+) -> Backup:
+    cluster, plan, endpoints = prepared.cluster, prepared.plan, endpoints_of(prepared.cluster, prepared.access)
+    # before the JWTs are saved
+    if keys.left(cluster):
+        await keys.remove_left(cluster, endpoints)
+    folder = folders.OpenFolder(wanted.directory, prepared.interrupted, started_at)
+    system = system_account(cluster) or ""
+    login = await log_in(Access(system, SUBJECTS), prepared.access, cluster, time.time(), _LASTS)
+    async with connect(endpoints, login, keys.seconds) as client:
+        accounts, missing = await save_accounts(client, cluster, prepared.access, folder.path)
+    progress = Progress(len(plan.streams), sum(each.size for each in plan.streams))
+    async with keys.clients(cluster, endpoints, _LASTS) as clients, _shown(progress):
+        saver = StreamSaver(plan, clients, folder, prepared.earlier, progress)
+        await saver.run()
+    originals = {name: each.found[path][1] for each in prepared.nodes for path, name in each.members.items()}
+    identity = None
+    if wanted.encryption is not None and originals:
+        file = write_file(folder.path, "identity.age", encrypt_identity(originals, wanted.encryption))
+        identity = SavedIdentity(file, wanted.encryption.recipients)
+    return folder.finish(
+        Manifest(
+            doctor_version=__version__,
+            started_at=started_at,
+            finished_at=datetime.now(UTC),
+            cluster=cluster.name,
+            operators=_operators(cluster),
+            system_account=system,
+            identity=identity,
+            missing=(*plan.missing, *missing, *(saver.missing[key] for key in sorted(saver.missing))),
+            warnings=plan.warnings,
+            nodes=tuple(save_node(folder.path, each, known.redact) for each in prepared.nodes),
+            accounts=tuple(accounts),
+            streams=tuple(saver.saved[key] for key in sorted(saver.saved)),
+        )
+    )
+
+
+@asynccontextmanager
+async def _shown(progress: Progress) -> AsyncIterator[None]:
+    """Show the progress on standard error: in one line on a terminal, else in a new line now and then."""
+    erase = "\r\x1b[K" if is_screen(sys.stderr) else ""
+
+    async def draw() -> None:
+        while True:
+            await asyncio.sleep(_REDRAW if erase else _LOG_EVERY)
+            click.echo(f"{erase}{progress.line()}", nl=not erase, err=True)
+
+    drawing = asyncio.create_task(draw())
+    try:
+        yield
+    finally:
+        drawing.cancel()
+        click.echo(erase, nl=False, err=True)
