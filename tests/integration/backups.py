@@ -1,0 +1,54 @@
+"""Running ``backup save`` on a lab, and reading what it wrote."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from nats.aio.client import Client
+
+from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.lab import buckets
+from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.remedies.resolvers import read_copies
+from symphony_doctor.remedies.stream_backup import send_archive, start_restore
+from symphony_doctor.sources.backups import Backup
+
+PATIENCE = 90.0
+
+
+def save_words(lab: Lab, directory: Path, *more: str) -> list[str]:
+    """Return the arguments of a backup with the files of all nodes and the system credentials."""
+    nodes = [word for node in lab.nodes for word in ("--node", str(node.directory))]
+    access = ["--creds", str(lab.system_credentials), "--journal", str(lab.root / "journal"), "--timeout", "30s"]
+    return ["backup", "save", str(directory), *nodes, *access, *more]
+
+
+async def ask(client: Client, subject: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+    return await buckets.request(client, subject, body, within=PATIENCE, attempt=20)
+
+
+def stream_of(backup: Backup, name: str) -> SavedStream:
+    return next(each for each in backup.manifest.streams if each.name == name)
+
+
+async def restore_archive(client: Client, backup: Backup, stream: SavedStream, **changes: object) -> None:
+    """Restore a stream from its two files, as the nats command line does."""
+    assert stream.meta is not None
+    assert stream.archive is not None
+    head = json.loads(backup.read(stream.meta))
+    target = await start_restore(client, {**head, "config": {**head["config"], "num_replicas": 1, **changes}})
+    with backup.open(stream.archive) as file:
+        await send_archive(client, stream.name, target, file)
+
+
+async def signing_keys(lab: Lab) -> dict[str, list[Any]]:
+    """Return the signing keys of each user account, as the resolvers have them."""
+    async with lab.system_client() as system:
+        copies = [await read_copies(system, each.key) for each in lab.keys.users]
+    return {
+        each.account: sorted({json.dumps(claims_of(jwt)["nats"].get("signing_keys") or []) for jwt in each.jwts()})
+        for each in copies
+    }
