@@ -75,7 +75,7 @@ def meta_leader(cluster: Cluster) -> str:
 def leads_of(cluster: Cluster, node: Node, avoid: Collection[str] = ()) -> Iterator[Lead]:
     """Yield the groups that a node leads and that another server can take over; the meta group comes last.
 
-    The nodes in ``avoid`` are successors only if there is no other.
+    The nodes in ``avoid`` are the last choice as successors.
     """
     server, sync = node.peer_name, ReplicaSync(cluster)
     up = {each.peer_name for each in cluster.nodes if each.is_up} - {server}

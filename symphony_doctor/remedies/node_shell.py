@@ -130,7 +130,7 @@ class NodeShell(Struct, frozen=True):
         return self.filled(self.service.replace("{action}", action))
 
     def filled(self, command: str) -> str:
-        """Return a command line with ``{node}`` and ``{directory}`` replaced, each as one word of the shell."""
+        """Return a command line with ``{node}`` and ``{directory}`` replaced by their quoted values."""
         values = {"{node}": self.name, "{directory}": self.directory}
         # in one pass: a name can contain a placeholder
         return re.sub(r"\{node\}|\{directory\}", lambda found: shlex.quote(values[found[0]]), command)

@@ -67,10 +67,10 @@ class Objection(Struct, frozen=True):
 
 
 class Consent(Struct, frozen=True):
-    """The costs of a stop that a person accepts. Nobody can accept the loss of the quorum or of data on a disk.
+    """The costs of a stop that a person accepts. It never covers the loss of the quorum or of data on a disk.
 
     ``pauses``: streams and consumers with one or two replicas are unavailable while their node is down. ``unknown``:
-    the doctor cannot see all streams. ``losses`` are the nodes that may lose what is only in their memory.
+    the doctor cannot see all streams. ``losses`` are the nodes that may lose the data in their memory.
     """
 
     pauses: bool = False

@@ -35,7 +35,7 @@ def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
 
 
 def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
-    """Return the streams whose replica on a node is not known to be in sync, with the messages that it lacks.
+    """Return the streams whose replica on a node may be out of sync, each with the number of missing messages.
 
     A stream that has lost its leader counts too. Under load, ``now`` needs an earlier sample: see ``ReplicaSync``.
     """
@@ -58,7 +58,7 @@ def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
 def losses(before: Cluster, now: Cluster) -> Iterator[str]:
     """Yield a sentence for each stream whose leader has fewer messages than ``before``, by the rules of the ledger.
 
-    Single copies in memory are left out: the gate has named them.
+    Single copies in memory are skipped: the gate reports their loss.
     """
     for stream in before.streams:
         old, new = _led(stream), _led(now.stream(stream.account, stream.name))

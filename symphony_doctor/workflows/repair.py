@@ -348,6 +348,7 @@ def restarter_of(setting: RepairSetting, repair_options: RepairOptions, tell: Ca
         partial(_rediagnose, setting, setting.checks),
         tell,
         move_leaders=move,
+        glance=partial(_rediagnose, setting, ()),
     )
 
 

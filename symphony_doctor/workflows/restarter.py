@@ -73,7 +73,8 @@ class Restarter:
     """Restarts of the nodes of one cluster. The caller holds the locks.
 
     ``shells`` returns the nodes whose services can be controlled, and ``seen`` is the newest diagnosis. The caller may
-    set ``consent``, ``within``, and ``note``, which is told each phase of a node.
+    set ``consent``, ``within``, and ``note``, which is told each phase of a node. ``glance`` is a diagnosis without
+    checks: it keeps the time short for which a node is down.
     """
 
     seen: Diagnosis
@@ -87,7 +88,9 @@ class Restarter:
         tell: Tell,
         *,
         move_leaders: LeaderMover | None = None,
+        glance: Diagnoser | None = None,
     ) -> None:
+        self._glance = glance or rediagnose
         self.shells, self.rediagnose, self.tell, self.move_leaders = shells, rediagnose, tell, move_leaders
         self.consent, self.within = Consent(), WITHIN
         self.note: Callable[[str, Phase], None] = lambda _name, _phase: None
@@ -141,7 +144,7 @@ class Restarter:
     async def _while_down(self, shell: NodeShell, command: str) -> None:
         name = shell.name
         await self.control(name, Operation.STOP, shell)
-        await self.diagnose()
+        self.seen = await self._glance()
         if _node(self.cluster, name).is_up:
             raise RestartFailed(f"{name} is still up, so the command was not run. {_wrong_service(shell, 'stop')}")
         self.note(name, Phase.RUNNING)
@@ -154,7 +157,7 @@ class Restarter:
             ) from None
         self.note(name, Phase.STARTING)
         # the command can have changed the configuration or the store
-        await self.diagnose()
+        self.seen = await self._glance()
         if found := self.objections(Gate(self.cluster), name, Operation.START):
             raise RestartFailed(f"{name} is down, and was not started: {found[0].sentence}")
 

@@ -34,6 +34,7 @@ from symphony_doctor.workflows.restarter import Phase, RestartFailed, Tell, in_o
 
 FAILED, INCOMPLETE = 1, 3
 
+_MOST_LOSSES: Final = 20
 _REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
 
 
@@ -145,7 +146,7 @@ class RollingRestart:
 
         While an earlier node is down or catches up, only the losses of the later ones can be known.
         """
-        restarter, found = self._restarter, {}
+        restarter, found = self._restarter, dict[str, tuple[Objection, ...]]()
         is_whole = True
         for name in names:
             node = restarter.cluster.node(name) or Node(name)
@@ -177,7 +178,8 @@ class RollingRestart:
             lines += (f"     $ {one_line(each)}" for each in self._nodes[name].commands)
             self._nodes[name].objections = tuple(each.sentence for each in found)
             for each in found:
-                reason = f"{each.text}: {first_few(each.items, 3)}" if each.items else each.text
+                most = _MOST_LOSSES if each.ground is Ground.MEMORY else 3
+                reason = f"{each.text}: {first_few(each.items, most)}" if each.items else each.text
                 lines += wrapped(f"{one_line(reason)}.", "     ")
         self._tell("\n".join((*lines, *(line for each in self._notes(record) for line in wrapped(one_line(each))))))
 

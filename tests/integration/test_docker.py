@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import signal
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -314,6 +315,43 @@ def test_a_compose_project_is_repaired_and_restarted(docker: Daemon, origin: Pat
     assert "node2: restart" in done.err
     assert config.read_text() == healthy
     docker.docker("compose", "-f", file, "down")
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")
+def test_a_compose_project_gets_new_containers_in_turn(docker: Daemon, origin: Path, tmp_path: Path) -> None:
+    """The command kills the doctor once, while the first container is stopped and has the doctor's lock."""
+    services = {
+        name: {
+            "image": IMAGE, "init": True, "network_mode": "host", "stop_grace_period": "20s",
+            "environment": {"UI": copy(origin, tmp_path / name)},
+            "volumes": [f"./{name}:/opt/symphony"], "command": ["sh", "-c", _START.replace("$", "$$")],
+        }
+        for name in NODES
+    }  # fmt: skip
+    file = tmp_path / "compose.yaml"
+    file.write_text(json.dumps({"name": "rolling", "services": services}))
+    access = ("--docker", "--timeout=20s", f"--creds={origin}/credentials/system.creds")
+    kill = "kill -9 $(sed 's/[^0-9]*//; s/,.*//' journal/.symphony-doctor.lock)"
+    command = f"[ -e killed ] || {{ touch killed; {kill}; }}; docker compose create --force-recreate {{node}}"
+    restart = ("restart", "--yes", "--journal=journal", "--run", command)
+
+    def call(*arguments: str) -> Done:
+        return doctor(*arguments, *access, environment=docker.environment, directory=tmp_path, within=600, is_new=True)
+
+    docker.docker("rm", "--force", *NODES, check=False)
+    try:
+        docker.docker("compose", "-f", file, "up", "--detach")
+        assert call("run", "--wait=2m").status == 0
+        before = set(docker.docker("compose", "-f", file, "ps", "--quiet").split())
+        assert call(*restart).status == -signal.SIGKILL
+        done = call(*restart)
+        print(done.out)  # noqa: T201
+        assert done.status == 0, done.out + done.err
+        assert len(set(docker.docker("compose", "-f", file, "ps", "--quiet").split()) - before) == len(NODES)
+        assert call("run", "--wait=2m").status == 0
+    finally:
+        docker.docker("compose", "-f", file, "down")
 
 
 @pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")

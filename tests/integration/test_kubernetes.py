@@ -330,6 +330,35 @@ def test_nodes_in_pods_are_repaired_restarted_and_put_back(
     wait(lambda: call("ok-to-stop", "symphony-1", *access).status == 0, "a cluster in which a node can be stopped")
 
 
+@pytest.mark.thorough
+def test_pods_are_restarted_in_turn(kubernetes: Kubernetes, origin: Path, tmp_path: Path) -> None:
+    """Without a command, each pod is deleted. With one it is stopped, and stays so until the command succeeds."""
+    access = (f"--kubernetes={NAMESPACE}", "--timeout=20s", f"--creds={origin}/credentials/system.creds")
+
+    def restart(*arguments: str) -> Done:
+        options = (*access, "--yes", f"--journal={tmp_path}")
+        done = doctor("restart", *arguments, *options, environment=kubernetes.environment, within=900)
+        print(done.out, done.err)  # noqa: T201
+        return done
+
+    def pods() -> set[str]:
+        return set(
+            kubernetes.kubectl("get", "pods", "-n", NAMESPACE, "-o", "jsonpath={.items[*].metadata.uid}").split()
+        )
+
+    before = pods()
+    assert restart().status == 0
+    after = pods()
+    assert len(after - before) == len(PODS)
+    upgrade = ("symphony-1", "--run", f"test -e {tmp_path}/ready")
+    assert restart(*upgrade).status == 1
+    assert "@stopped" in kubernetes.kubectl("get", "pods", "-n", NAMESPACE, "-o", "json")
+    (tmp_path / "ready").touch()
+    assert restart(*upgrade).status == 0
+    assert pods() == after
+    assert run(kubernetes, "--wait=2m", "--ignore=K8003", access[-1]).status == 0
+
+
 @pytest.mark.parametrize("by_hand", [False, pytest.param(True, marks=pytest.mark.thorough)])
 def test_a_store_is_moved_while_its_pod_is_stopped(
     kubernetes: Kubernetes, origin: Path, tmp_path: Path, *, by_hand: bool

@@ -54,6 +54,11 @@ async def _replicate(one: Site) -> None:
     await audit.expect_losses_in_memory(one)
 
 
+async def _until(condition: Callable[[], bool]) -> None:
+    while not condition():  # noqa: ASYNC110 - another process makes it true
+        await asyncio.sleep(0.02)
+
+
 def _pauses(one: Site, since: float) -> dict[Name, float]:
     """Return the longest time between two acknowledged messages of each stream."""
     now = time.monotonic()
@@ -93,13 +98,8 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
     log = tmp_path / "ran"
 
     def noted(one: Site, phase: str, count: int) -> Callable[[], Awaitable[None]]:
-        async def wait() -> None:
-            while (one.root / "journal" / "journal.jsonl").read_text().count(
-                f'"phase":"{phase}","action":"node.rolling-restart"'
-            ) < count:
-                await asyncio.sleep(0.02)
-
-        return wait
+        path, entry = one.root / "journal" / "journal.jsonl", f'"phase":"{phase}","action":"node.rolling-restart"'
+        return lambda: _until(lambda: path.read_text().count(entry) >= count)
 
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
@@ -114,8 +114,7 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
 
             async def catching_up() -> None:
                 await noted(one, "starting", 3)()
-                while len(one.lab.urls()) < 3:
-                    await asyncio.sleep(0.02)
+                await _until(lambda: len(one.lab.urls()) == 3)
 
             async with clients.busy(one):
                 phases = (("stopping", 1), ("running the command", 1), ("starting", 1), ("done", 1))

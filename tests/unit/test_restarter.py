@@ -1,0 +1,142 @@
+"""The decisions of a rolling restart, on clusters made by hand: consent, order, recovery and the record."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.report import Report
+from symphony_doctor.remedies.journal import Journal
+from symphony_doctor.remedies.leaders import leads_of, meta_leader
+from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
+from symphony_doctor.remedies.restart_record import VALID, RestartRecord, open_record
+from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.recovery import is_reporting, lagging, losses
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.testing import changed, healthy
+from symphony_doctor.testing.parts import USER
+from symphony_doctor.workflows.restarter import Restarter, in_order
+
+from .test_only_copies import NODES, after, cache, holding, stream
+
+EVERYTHING = Consent(pauses=True, unknown=True, losses=frozenset(NODES))
+
+
+def left(cluster: Cluster, name: str, consent: Consent) -> set[Ground]:
+    gate = Gate(cluster)
+    found = gate.objections((name,), Operation.RESTART)
+    return {each.ground for each in found if not consent.covers(each, gate.stopping((name,)))}
+
+
+def without(cluster: Cluster, name: str) -> Cluster:
+    return changed(cluster, name, running=Seen(replace(cluster.nodes[0].running.get(), up=False), ""))
+
+
+def shell(folder: Path, name: str = "node1") -> NodeShell:
+    return NodeShell(name, NodeDirectory(folder), {"PATH": "/usr/bin:/bin"}, "true {action}")
+
+
+def test_each_cost_needs_its_own_consent() -> None:
+    cluster = holding(healthy(), stream("CACHE", ("node2",), 1, 9, storage="memory"))
+    assert left(cluster, "node2", Consent(unknown=True)) == {Ground.MEMORY, Ground.SINGLE_COPY}
+    assert left(cluster, "node2", Consent(pauses=True, losses=frozenset({"node1"}))) == {Ground.MEMORY}
+    assert left(cluster, "node2", Consent(pauses=True, losses=frozenset({"node2"}))) == set()
+
+
+def test_a_stream_with_two_replicas_may_pause() -> None:
+    cluster = holding(healthy(), stream("PAIR", ("node1", "node2"), 1, 9))
+    assert (left(cluster, "node2", Consent()), left(cluster, "node2", EVERYTHING)) == ({Ground.REPLICAS}, set())
+
+
+def test_no_consent_covers_the_quorum_or_a_replica_that_is_behind() -> None:
+    assert Ground.QUORUM in left(without(healthy(), "node3"), "node2", EVERYTHING)
+    assert left(after(cache(1500, node2=300), cache(1600, node2=900)), "node3", EVERYTHING) == {Ground.REPLICAS}
+
+
+def test_nodes_that_are_down_come_first_and_the_meta_leader_last() -> None:
+    cluster = healthy()
+    leader = meta_leader(cluster)
+    first, second = (name for name in NODES if name != leader)
+    assert in_order(cluster, (leader, second, first)) == [second, first, leader]
+    assert in_order(without(cluster, second), NODES) == [second, first, leader]
+
+
+def test_a_leader_does_not_move_while_a_follower_lacks_messages() -> None:
+    def successors(cluster: Cluster, *avoid: str) -> list[tuple[str, ...]]:
+        return [each.successors for each in leads_of(cluster, cluster.nodes[0], avoid) if each.stream == "CACHE"]
+
+    assert successors(cache(1500)) == [("node2", "node3")]
+    assert successors(cache(1500), "node2") == [("node3",)]
+    assert successors(after(cache(1500, node2=300), cache(1600, node2=900))) == []
+
+
+def test_a_replica_that_its_leader_calls_current_is_awaited_until_it_has_the_messages() -> None:
+    before = cache(1500)
+    assert lagging(before, after(cache(1500, node2=300), cache(1600, node2=900)), "node2") == {(USER, "CACHE"): 600}
+    samples = [cache(1600, node2=300), cache(1700, node2=1650), cache(1800)]
+
+    async def rediagnose() -> tuple[Report, Cluster]:
+        return diagnose((), before), samples.pop(0)
+
+    said: list[str] = []
+    assert asyncio.run(
+        Restarter(lambda _: {}, rediagnose, said.append).recover("node2", (diagnose((), before), before))
+    )
+    # the second sample has all that the first one had
+    assert (said, len(samples)) == (["node2: healthy"], 1)
+
+
+def test_a_server_that_no_longer_lists_its_streams_has_not_returned() -> None:
+    blind = changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS))
+    assert (is_reporting(healthy(), blind, "node2"), is_reporting(blind, blind, "node2")) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "storage", "is_lost"),
+    [(1, 3, "file", True), (1, 99, "file", True), (20, 99, "file", False), (1, 3, "memory", False)],
+    ids=["went back", "began again and has passed its old end", "went on", "the gate has named it"],
+)
+def test_a_stream_that_lost_messages_is_noticed(first: int, last: int, storage: str, *, is_lost: bool) -> None:
+    before, now = (
+        holding(healthy(), stream("S", ("node2",), *ends, storage=storage)) for ends in ((10, 50), (first, last))
+    )
+    assert bool([*losses(before, now)]) == is_lost
+
+
+def record(folder: Path, command: str = "up", *, later: float = 0.0, **changes: object) -> RestartRecord:
+    options = {"cluster": "c", "identity": "A", "now": time.time() + later, "resumes": True, **changes}
+    return open_record(Journal(folder, lambda _: ()), NODES, command, **options)
+
+
+def test_only_the_same_recent_and_unfinished_restart_is_continued(tmp_path: Path) -> None:
+    first = record(tmp_path, "TOKEN=hunter2 up")
+    first.begin()
+    first.note("node2", "done")
+    assert "hunter2" not in first.journal.path.read_text()
+    assert record(tmp_path, "TOKEN=hunter2 up").last["node2"].phase == "done"
+    for changes in ({"later": VALID + 60}, {"later": -VALID - 60}, {"identity": "B"}, {"resumes": False}):
+        assert record(tmp_path, "TOKEN=hunter2 up", **changes).last == {}
+    assert record(tmp_path, "another command").last == {}
+    for name in NODES:
+        first.note(name, "done")
+    assert record(tmp_path, "TOKEN=hunter2 up").last == {}
+
+
+def test_the_name_of_a_node_stays_one_word_of_the_command(tmp_path: Path) -> None:
+    name, folder = "a {directory}; $(b) 'c'", tmp_path / "d e"
+    folder.mkdir()
+    asyncio.run(shell(folder, name).maintain("printf %s {node} > {directory}/name"))
+    assert (folder / "name").read_text() == name
+
+
+def test_a_failed_command_is_reported_with_its_last_lines(tmp_path: Path) -> None:
+    with pytest.raises(NodeFailed, match=r"(?s)status 7\n  12\n.*  20\n  why$"):
+        asyncio.run(shell(tmp_path).maintain("seq 20; echo why >&2; exit 7"))
