@@ -185,12 +185,36 @@ class Ledger(Struct, frozen=True):
 
     async def read(self, record: Record) -> Reading:
         """Return the present copies of the recorded streams."""
-        names = {each.name for each in record.streams}
+        return await self._read(record.account, {each.name for each in record.streams})
+
+    async def record(self, key: str, streams: Iterable[str]) -> Record:
+        """Record streams as their servers report them, without the consumers of a server that is down.
+
+        ``take_record`` fails on those. Raises ``RepairFailed`` if a stream has no leader.
+        """
+        left, found = set(streams), list[StreamCopy]()
+
+        async def is_complete() -> bool:
+            reading = await self._read(key, left)
+            left.difference_update(reading.absent)
+            for name in sorted(left):
+                if (leader := reading.leader(name)) is not None:
+                    copies = reading.copies[name].items()
+                    led = (each for server, copy in copies for each in copy.consumers if each.leader == server)
+                    found.append(replace(leader, consumers=tuple(led)))
+                    left.remove(name)
+            return not left
+
+        if not await self.account.until(is_complete, SETTLE):
+            raise RepairFailed(f"stream {min(left)} has no leader")
+        return Record(key, tuple(found), await read_full(self.account, self.servers))
+
+    async def _read(self, key: str, names: set[str]) -> Reading:
         copies: dict[str, dict[str, StreamCopy]] = {}
         if self.servers is not None:
             # by account: the paging of all accounts misses some on 2.10.25 to 2.11.1
             options = {"streams": True, "consumer": True, "config": True}
-            for server, data in (await self.servers.ask(f"$SYS.REQ.ACCOUNT.{record.account}.JSZ", options)).items():
+            for server, data in (await self.servers.ask(f"$SYS.REQ.ACCOUNT.{key}.JSZ", options)).items():
                 for each in data.get("stream_detail") or ():
                     if each["name"] in names:
                         copy = stream_copy(each, each.get("consumer_detail") or (), server)

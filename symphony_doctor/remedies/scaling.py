@@ -95,27 +95,27 @@ async def scale(
     if left is not None or is_moving(info):
         # an earlier call is unfinished, so the peers are not final yet
         with suppress(RepairFailed):
-            info = await _settle(account, info, info["config"]["num_replicas"], SETTLE if left else _ELECTION)
+            info = await settle(account, info, info["config"]["num_replicas"], SETTLE if left else _ELECTION)
     if left is not None and not only_on and replicas >= count_members(info):
         info = await _restart_sources(account, info)
     config, members = without_mark(info["config"]), count_members(info)
-    if only_on and _leader(info) != only_on:
+    if only_on and leader_of(info) != only_on:
         raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
     # servers place replicas only if the number grows
     lowest = 1 if only_on else members if members < min(replicas, config["num_replicas"]) else None
     if left is None and lowest is None and config["num_replicas"] == replicas:
-        await _settle(account, info, replicas)
+        await settle(account, info, replicas)
         return
     grows = replicas > (lowest or members)
-    if left is None and grows and (reason := obstacle(config, info["state"], _version(info))):
+    if left is None and grows and (reason := obstacle(config, info["state"], version_of(info))):
         raise RepairRefused(f"stream {stream} cannot be scaled safely: {reason}")
-    if (lowest or replicas) < members and not is_staged(_version(info)):
+    if (lowest or replicas) < members and not is_staged(version_of(info)):
         await _check_single_consumers(account, info)
     if (lowest or replicas) == 1 < members and not may_skip_sourced:
-        await _check_sources_idle(account, info)
+        await check_sources_idle(account, info)
     mark = Mark(
         replicas,
-        is_held=(left is not None and left.is_held) or (grows and needs_hold(config, _version(info))),
+        is_held=(left is not None and left.is_held) or (grows and needs_hold(config, version_of(info))),
         upstreams=left.upstreams if left else len(followed(info)),
     )
     await _resize(account, info, mark, lowest, patience)
@@ -126,17 +126,17 @@ async def _resize(account: Requester, info: Info, mark: Mark, lowest: int | None
     stream, replicas = info["config"]["name"], mark.replicas
     pins = await _consumers_to_pin(account, info, mark) if (lowest or count_members(info)) == 1 < replicas else []
     # servers scale consumers down with their stream, but not up again
-    lowered = [each["config"] for each in await _consumers(account, stream)] if lowest else []
+    lowered = [each["config"] for each in await list_consumers(account, stream)] if lowest else []
     has_origins = bool(info["config"].get("mirror") or info["config"].get("sources"))
-    between = stages(info["config"], info["state"], _version(info), lowest or count_members(info), replicas)
+    between = stages(info["config"], info["state"], version_of(info), lowest or count_members(info), replicas)
     is_marked = any((mark_of(info["config"]), lowest, mark.is_held, has_origins, pins, between))
     # set the mark before the pins, because a later run finds them by it
     for number in filter(None, (lowest or (1 if pins else None), *between, replicas)):
         wanted = {**without_mark(info["config"]), "num_replicas": number}
         try:
             for each in pins if number > 1 else ():
-                await _update_consumer(account, stream, pinned(each["config"]))
-            answer = await _update(account, with_mark(wanted, mark) if is_marked else wanted, patience)
+                await update_consumer(account, stream, pinned(each["config"]))
+            answer = await update_stream(account, with_mark(wanted, mark) if is_marked else wanted, patience)
             # an account with tiers may have no tier for an intermediate number
             if number in between and error_code(answer) == _NO_TIER:
                 continue
@@ -145,13 +145,13 @@ async def _resize(account: Requester, info: Info, mark: Mark, lowest: int | None
             await _release(account, stream)
             raise
         was_single = count_members(info) == 1
-        info = await _settle(account, info, number, is_fresh=False)
+        info = await settle(account, info, number, is_fresh=False)
         info = await _restart_sources(account, info) if was_single else info
         if number in between:
-            await _settle_consumers(account, info)
+            await settle_consumers(account, info)
     for each in lowered:
         if (lowest or 1) < each.get("num_replicas", 0) <= replicas:
-            await _update_consumer(account, stream, each)
+            await update_consumer(account, stream, each)
     if is_marked:
         await _release(account, stream, follows=has_origins)
 
@@ -164,7 +164,7 @@ async def read_info(account: Requester, stream: str, seconds: float = _ELECTION)
         nonlocal answer
         answer = await account.ask(f"$JS.API.STREAM.INFO.{stream}")
         code = error_code(answer)
-        return code not in _NOT_READY if code else "cluster" not in answer or bool(_leader(answer))
+        return code not in _NOT_READY if code else "cluster" not in answer or bool(leader_of(answer))
 
     if not await account.until(has_answered, seconds):
         raise RepairFailed(f"stream {stream} has no leader after {seconds:g} s")
@@ -205,7 +205,7 @@ async def lead(account: Requester, server: str, stream: str, consumer: str = "")
     subject = f"$JS.API.{kind}.LEADER.STEPDOWN.{name}"
 
     async def leads() -> bool:
-        leader = _leader(await account.ask(f"$JS.API.{kind}.INFO.{name}"))
+        leader = leader_of(await account.ask(f"$JS.API.{kind}.INFO.{name}"))
         if (
             leader
             and leader != server
@@ -237,15 +237,17 @@ def is_settled(info: Mapping[str, Any], replicas: int) -> bool:
     """Tell whether the leader reports exactly ``replicas`` replicas, all of them current."""
     others = (info.get("cluster") or {}).get("replicas") or ()
     are_current = all(each.get("current") and not each.get("offline") for each in others)
-    is_led = "config" in info and bool(_leader(info) or "cluster" not in info)
+    is_led = "config" in info and bool(leader_of(info) or "cluster" not in info)
     return is_led and count_members(info) == replicas and are_current and not is_moving(info)
 
 
-def _leader(info: Mapping[str, Any]) -> str:
+def leader_of(info: Mapping[str, Any]) -> str:
+    """Return the leader of a stream or a consumer; empty if it has none."""
     return str((info.get("cluster") or {}).get("leader") or "")
 
 
-def _version(info: Info) -> str:
+def version_of(info: Info) -> str:
+    """Return the version of the server that reported a stream; empty before 2.11."""
     return str((info["config"].get("metadata") or {}).get("_nats.ver", ""))
 
 
@@ -253,11 +255,11 @@ async def _check_single_consumers(account: Requester, info: Info) -> None:
     """Refuse to remove the only copy of a consumer: before 2.15 it moves without its unacknowledged messages."""
     stream = info["config"]["name"]
     for each in await list_all(account, f"$JS.API.CONSUMER.LIST.{stream}", "consumers"):
-        is_away = count_members(each) == 1 and _leader(each) != _leader(info)
+        is_away = count_members(each) == 1 and leader_of(each) != leader_of(info)
         if is_away and each["config"].get("durable_name") and each.get("num_ack_pending"):
             raise RepairRefused(
-                f"only {_leader(each)} knows which messages consumer {each['name']} has not acknowledged. Make it the "
-                f"leader of stream {stream} first"
+                f"only {leader_of(each)} knows which messages consumer {each['name']} has not acknowledged. Make it "
+                f"the leader of stream {stream} first"
             )
 
 
@@ -268,7 +270,7 @@ async def _restart_sources(account: Requester, info: Info) -> Info:
     and then reads each twice (stream.go, updateWithAdvisory).
     """
     stream, members = info["config"]["name"], count_members(info)
-    if not info["config"].get("sources") or is_staged(_version(info)) or members == 1:
+    if not info["config"].get("sources") or is_staged(version_of(info)) or members == 1:
         return info
 
     async def has_stepped_down() -> bool:
@@ -276,10 +278,10 @@ async def _restart_sources(account: Requester, info: Info) -> Info:
 
     if not await account.until(has_stepped_down, _ELECTION):
         raise RepairFailed(f"the leader of stream {stream} does not step down")
-    return await _settle(account, info, members, is_fresh=False)
+    return await settle(account, info, members, is_fresh=False)
 
 
-async def _check_sources_idle(account: Requester, info: Info) -> None:
+async def check_sources_idle(account: Requester, info: Info) -> None:
     """Refuse to scale a stream to one replica while its sources send: uncommitted messages would be skipped."""
     stream = info["config"]["name"]
 
@@ -292,7 +294,7 @@ async def _check_sources_idle(account: Requester, info: Info) -> None:
         )
 
 
-async def _consumers(account: Requester, stream: str) -> list[Info]:
+async def list_consumers(account: Requester, stream: str) -> list[Info]:
     """Return the consumers of clients, without the internal ones that servers create for mirrors."""
     every = await list_all(account, f"$JS.API.CONSUMER.LIST.{stream}", "consumers")
     return [each for each in every if not each["config"].get("direct")]
@@ -301,9 +303,9 @@ async def _consumers(account: Requester, stream: str) -> list[Info]:
 async def _consumers_to_pin(account: Requester, info: Info, mark: Mark) -> list[Info]:
     """Return the consumers that must keep one replica while their stream is scaled up."""
     stream = info["config"]["name"]
-    if not needs_pins(_version(info)) or info["config"].get("retention") == "workqueue":
+    if not needs_pins(version_of(info)) or info["config"].get("retention") == "workqueue":
         return []
-    every = await _consumers(account, stream) if info["state"].get("consumer_count") else []
+    every = await list_consumers(account, stream) if info["state"].get("consumer_count") else []
     named = [each for each in every if each["config"].get("durable_name") or each["config"].get("name")]
     if mark.is_held and len(named) < len(every):
         raise RepairRefused(
@@ -312,7 +314,7 @@ async def _consumers_to_pin(account: Requester, info: Info, mark: Mark) -> list[
     return [each for each in named if not each["config"].get("num_replicas")]
 
 
-async def _update_consumer(account: Requester, stream: str, config: Info) -> None:
+async def update_consumer(account: Requester, stream: str, config: Info) -> None:
     """Change a consumer, unless its client has deleted it. Raises ``RepairFailed``."""
     name = config.get("durable_name") or config["name"]
     body = {"stream_name": stream, "config": config, "action": "update"}
@@ -332,16 +334,16 @@ async def _update_consumer(account: Requester, stream: str, config: Info) -> Non
 async def _scale_consumers(account: Requester, info: Info, mark: Mark) -> None:
     """Scale the pinned consumers up. On a held stream, give every consumer the stream's replica count."""
     stream, replicas = info["config"]["name"], info["config"]["num_replicas"]
-    for each in await _consumers(account, stream):
+    for each in await list_consumers(account, stream):
         config = unpinned(each["config"])
         if mark.is_held and config.get("num_replicas"):
             config["num_replicas"] = replicas
         if config != each["config"]:
-            await _update_consumer(account, stream, config)
-    await _settle_consumers(account, info)
+            await update_consumer(account, stream, config)
+    await settle_consumers(account, info)
 
 
-async def _settle_consumers(account: Requester, info: Info) -> None:
+async def settle_consumers(account: Requester, info: Info) -> None:
     """Wait until each consumer of a stream has a leader, and all its replicas are current."""
     stream, replicas = info["config"]["name"], info["config"]["num_replicas"]
 
@@ -351,13 +353,13 @@ async def _settle_consumers(account: Requester, info: Info) -> None:
         return int(config.get("num_replicas") or (replicas if config.get("durable_name") else count_members(consumer)))
 
     async def have_settled() -> bool:
-        return all(is_settled(each, expected(each)) for each in await _consumers(account, stream))
+        return all(is_settled(each, expected(each)) for each in await list_consumers(account, stream))
 
     if not await account.until(have_settled, SETTLE):
         raise RepairFailed(f"not all replicas of the consumers of stream {stream} are current after {SETTLE:g} s")
 
 
-async def _update(account: Requester, config: Info, patience: float) -> Info:
+async def update_stream(account: Requester, config: Info, patience: float) -> Info:
     """Send a stream update until a server accepts or refuses it, and return the response. It is idempotent."""
     stream, patient_until = config["name"], time.monotonic() + patience
     answer: Info = {}
@@ -378,9 +380,7 @@ async def _update(account: Requester, config: Info, patience: float) -> Info:
     return answer
 
 
-async def _settle(
-    account: Requester, info: Info, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True
-) -> Info:
+async def settle(account: Requester, info: Info, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True) -> Info:
     """Wait until a stream has ``replicas`` current replicas. The default timeout grows with the stream's size."""
     if is_fresh and is_settled(info, replicas):
         return info
@@ -435,12 +435,12 @@ async def _release(account: Requester, stream: str, *, follows: bool = False) ->
     info = await read_info(account, stream)
     mark = mark_of(info["config"])
     # later server versions scale all consumers automatically, before the retention takes effect
-    if mark is not None and needs_pins(_version(info)):
+    if mark is not None and needs_pins(version_of(info)):
         await _scale_consumers(account, info, mark)
     if follows:
         await _follow(account, stream, mark.upstreams if mark else 0)
     if mark is not None:
         info = await read_info(account, stream)
-        raise_if_refused(await _update(account, without_mark(info["config"]), 0.0))
+        raise_if_refused(await update_stream(account, without_mark(info["config"]), 0.0))
         if mark.is_held:
-            await _settle(account, info, count_members(info), is_fresh=False)
+            await settle(account, info, count_members(info), is_fresh=False)

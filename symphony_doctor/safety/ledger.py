@@ -356,7 +356,8 @@ def _consumers(stream: StreamCopy, earlier: Reading, later: Reading, *, allows_d
         configured = owned.get("num_replicas", 0)
         is_bound = configured and (configured > most or without_mark(stream.config).get("retention") != "limits")
         expected = {**owned, "num_replicas": leader.config.get("num_replicas")} if is_bound else owned
-        if changed := settings_changed(expected, leader.config):
+        # at an update, nats-server 2.10 adds the durable name as the name
+        if changed := settings_changed({"name": before.name, **expected}, {"name": before.name, **leader.config}):
             text = f"the configuration of {title} differs in {', '.join(changed)}"
             yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=before.name)
         led = old.get(before.name, {}).get(leader.leader, before)

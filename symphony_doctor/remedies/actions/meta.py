@@ -55,22 +55,25 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
             "responds"
         )
     size = leaders[0][1].size
-    return (
-        Step(
-            action="meta.remove-peer",
-            parameters=(("peer", name), ("peer_id", peer_id)),
-            title=f"Remove {name} from the meta group permanently",
-            where="the meta group",
-            changes=(
-                f"meta group: {size} peers, quorum {size // 2 + 1} -> {size - 1} peers, quorum {(size - 1) // 2 + 1}",
-                f"if {name} starts again under this name, its replicas of all streams are not used",
-            ),
-            risk=Risk.DESTRUCTIVE,
-            access=Access(system, (_JSZ, _PING, _REMOVE)),
-            confirm=name,
-            operation=Operation.REMOVE,
-            targets=(peer_id or name,),
+    return (removal_step(name, peer_id, system, size),)
+
+
+def removal_step(name: str, peer_id: str, system: str, size: int) -> Step:
+    """Return the step that removes a peer from a meta group of ``size`` peers. It refuses a peer that responds."""
+    return Step(
+        action="meta.remove-peer",
+        parameters=(("peer", name), ("peer_id", peer_id)),
+        title=f"Remove {name} from the meta group permanently",
+        where="the meta group",
+        changes=(
+            f"meta group: {size} peers, quorum {size // 2 + 1} -> {size - 1} peers, quorum {(size - 1) // 2 + 1}",
+            f"if {name} starts again under this name, its replicas of all streams are not used",
         ),
+        risk=Risk.DESTRUCTIVE,
+        access=Access(system, (_JSZ, _PING, _REMOVE)),
+        confirm=name,
+        operation=Operation.REMOVE,
+        targets=(peer_id or name,),
     )
 
 
