@@ -29,7 +29,7 @@ from symphony_doctor.remedies.jetstream_requests import StreamRecord, ask_jetstr
 from symphony_doctor.remedies.ledger import Ledger, read_full, take_record
 from symphony_doctor.safety.ledger import Record
 
-REMOVAL: Final = "To remove a node, follow docs/removing-a-node.md"
+REMOVAL: Final = "To remove a node, run `symphony-doctor remove-node NODE`"
 
 _ROUNDS: Final = 3
 """Attempts to stop the other nodes before a client creates a stream on them."""

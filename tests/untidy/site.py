@@ -73,6 +73,7 @@ async def running(
 def _configure(directory: Path, *, encrypted: bool) -> None:
     path = directory / layout.NATS_CONFIG
     tags = [data.EVERYWHERE, data.FIRST_NODE_ONLY] if directory.name == "node1" else [data.EVERYWHERE]
+    tags.append(directory.name)
     key = '  key: "a key for the untidy data"\n' if encrypted else ""
     text = path.read_text().replace("jetstream {\n", f"server_tags: [{', '.join(tags)}]\n\njetstream {{\n{key}")
     layout.write_private(path, text)

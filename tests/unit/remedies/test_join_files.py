@@ -150,7 +150,7 @@ def test_the_tag_of_an_earlier_release_is_removed(tagged: str, text: str) -> Non
     assert without_tag(tagged, "f") == text
 
 
-@pytest.mark.parametrize(("grows", "why"), [(True, "removing-a-node.md"), (False, "without the new nodes")])
+@pytest.mark.parametrize(("grows", "why"), [(True, "remove-node NODE"), (False, "without the new nodes")])
 def test_a_join_that_cannot_be_undone_says_why(
     tmp_path: Path, identity: Identity, capsys: pytest.CaptureFixture[str], *, grows: bool, why: str
 ) -> None:

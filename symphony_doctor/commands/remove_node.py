@@ -1,0 +1,106 @@
+"""``symphony-doctor remove-node``: take a node out of the cluster without losing data."""
+
+from __future__ import annotations
+
+import json
+import sys
+from functools import partial
+from pathlib import Path
+
+import click
+
+from symphony_doctor.cli.completion import complete_nodes
+from symphony_doctor.cli.option_groups import GroupedCommand
+from symphony_doctor.cli.repair_options import read_repair_options
+from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.service_option import service_option
+from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.output import write_clean
+from symphony_doctor.console.prompts import confirm, confirm_by_name
+from symphony_doctor.errors import UsageError
+from symphony_doctor.sources.request import Request
+
+
+@click.command("remove-node", cls=GroupedCommand)
+@click.argument("name", metavar="NODE", shell_complete=complete_nodes)
+@evidence_options(samples=1)
+@click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
+@click.option("--yes", is_flag=True, help="Apply the plan without confirmation, unless it loses data.")
+@click.option(
+    "--yes-destructive",
+    multiple=True,
+    metavar="NAME",
+    shell_complete=complete_nodes,
+    help="Confirm the loss of the data that only the node NAME has, which is down.",
+)
+@click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
+@click.option(
+    "--repair-creds",
+    multiple=True,
+    metavar="FILE",
+    type=UserPath(),
+    help="Credentials file of an account with streams (repeatable).",
+)
+@click.option(
+    "--temporary-keys",
+    is_flag=True,
+    help="For accounts without credentials, use a temporary signing key. Needs an operator seed in symphony.config.",
+)
+@service_option()
+@click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
+def command(
+    request: Request,
+    name: str,
+    dry_run: bool,
+    yes: bool,
+    yes_destructive: tuple[str, ...],
+    journal: Path | None,
+    repair_creds: tuple[Path, ...],
+    temporary_keys: bool,
+    services: tuple[str, ...],
+    is_json: bool,
+) -> int:
+    """Remove NODE from the cluster without losing data.
+
+    Streams and consumers with a single copy get more replicas first, or move to another node. Then NODE is stopped and
+    removed from the meta group and from the routes, and the other nodes are restarted one at a time. The files of NODE
+    stay where they are. At least three nodes must remain.
+
+    An interrupted removal continues with the same command. The exit status is 1 until it is complete.
+
+    \b
+    Examples:
+      symphony-doctor remove-node node5 --ssh --temporary-keys --dry-run
+      symphony-doctor remove-node node5 --ssh --temporary-keys
+    """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.reports.removal import Status, result_document, result_text
+    from symphony_doctor.workflows.check_selection import load_checks, providers
+    from symphony_doctor.workflows.diagnose import new_secrets
+    from symphony_doctor.workflows.remove_node import NodeRemoval
+    from symphony_doctor.workflows.repair import RepairSetting, print_message, with_absolute_paths
+
+    if not request.network or request.bundles:
+        raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
+    options = read_repair_options(
+        dry_run, yes, yes_destructive, journal, repair_creds, (), services=services, temporary_keys=temporary_keys
+    )
+    known = new_secrets()
+    setting = RepairSetting(with_absolute_paths(request), load_checks((), request.judging).checks, known, providers(()))
+
+    def tell(text: str) -> None:
+        print_message(text, known, partial(click.echo, err=is_json))
+
+    result = run_interruptible(NodeRemoval(name, setting, options, tell, partial(_agrees, yes=yes)).run())
+    tell(result_text(result))
+    if is_json:
+        write_clean(f"{json.dumps(result_document(result), indent=2)}\n", known)
+    return 0 if result.status in {Status.REMOVED, Status.PLANNED} else 1
+
+
+def _agrees(question: str, name: str, *, yes: bool) -> bool:
+    if name:
+        return not yes and sys.stdin.isatty() and confirm_by_name(question, name)
+    if not yes and not sys.stdin.isatty():
+        raise UsageError("not a terminal, so nothing was changed; use --yes to apply the plan")
+    return yes or confirm(question)

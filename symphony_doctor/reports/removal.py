@@ -1,0 +1,188 @@
+"""The plan and the result of `remove-node`, as text and as JSON."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterable, Iterator, Sequence
+from enum import StrEnum
+from typing import Any, Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import cut_middle, first_few, join_names, plural
+from symphony_doctor.reports._words import one_line
+from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatment
+
+_WIDTH: Final = 79
+_NAMED: Final = 4
+
+
+class Status(StrEnum):
+    """How a call has ended."""
+
+    PLANNED = "planned"
+    REFUSED = "refused"
+    UNFINISHED = "unfinished"
+    REMOVED = "removed"
+
+
+class Result(Struct, frozen=True):
+    """The end of a call. ``problems`` keep the removal from being complete; ``advice`` is left to the operator."""
+
+    node: str
+    status: Status
+    removal: Removal | None = None
+    problems: tuple[str, ...] = ()
+    advice: tuple[str, ...] = ()
+    compared: int = 0
+
+
+def plan_text(removal: Removal, *, controls: Iterable[str]) -> str:
+    """Return the plan. ``controls`` are the nodes whose files and services the doctor can reach."""
+    name, reachable, count = removal.node, frozenset(controls), len(removal.remaining)
+    prepare = [*_raised(removal), *_streams("Move to another node", removal.treated(Treatment.MOVE))]
+    steps = prepare if removal.is_up else []
+    if removal.is_up and name in reachable:
+        steps = [*steps, f"Stop {name}, and keep it from starting again."]
+    elif removal.is_up:
+        steps = [*steps, f"By hand: stop {name}. Its host cannot be reached from here."]
+    if removal.is_peer:
+        steps.append(f"Remove {name} from the meta group. The quorum is then {count // 2 + 1} of {count}.")
+    steps += _streams("Copy a replica to another node", removal.treated(Treatment.REPLACE))
+    for replicas, streams in _by_count(removal.treated(Treatment.LOWER)):
+        steps += _streams(f"Scale down to {replicas} replicas", streams)
+    steps += [] if removal.is_up else prepare
+    edited = [*dict.fromkeys(node for node, _ in removal.routes), *removal.unread]
+    for nodes, what in (
+        (edited, f"remove the route to {name} from nats.config on {{}}."),
+        (removal.restarts, "restart {}, one at a time."),
+    ):
+        if own := [each for each in nodes if each in reachable]:
+            steps.append(what[0].upper() + what[1:].replace("{}", join_names(own)))
+        if others := [each for each in nodes if each not in reachable]:
+            steps.append(f"By hand: {what.replace('{}', join_names(others))}")
+    steps.append("Compare all replicas with their state before.")
+    state = "" if removal.is_up else ", which is down"
+    lines = [one_line(f"Plan: remove {name}{state}. {plural(count, 'node')} remain."), ""]
+    lines += (_wrapped(each, f"{at:2}. ") for at, each in enumerate(steps, 1))
+    notes = [*_few(removal), *_losses(removal)]
+    if count % 2 == 0:
+        notes.append(f"{count} nodes tolerate no more failures than {count - 1}.")
+    return "\n".join((*lines, *([""] if notes else []), *notes))
+
+
+def _by_count(streams: Sequence[StreamPlan]) -> Iterator[tuple[int, list[StreamPlan]]]:
+    for replicas in sorted({each.replicas for each in streams}):
+        yield replicas, [each for each in streams if each.replicas == replicas]
+
+
+def _raised(removal: Removal) -> Iterator[str]:
+    for replicas, streams in _by_count(removal.treated(Treatment.RAISE)):
+        yield from _streams(f"Scale up to {replicas} replicas", streams)
+    yield from _streams("Finish an interrupted change", [each for each in removal.streams if each.is_marked])
+    if names := [f"{each.name} > {name}" for each in removal.streams for name in each.consumers]:
+        yield f"Give {plural(len(names), 'consumer')} the replicas of the stream: {first_few(names, _NAMED)}."
+
+
+def _streams(what: str, streams: Sequence[StreamPlan]) -> list[str]:
+    if not streams:
+        return []
+    size = size_words(sum(each.size for each in streams))
+    names = first_few(dict.fromkeys(cut_middle(each.name, 40) for each in streams), _NAMED)
+    return [f"{what}: {plural(len(streams), 'stream')} of {size} ({names})."]
+
+
+def _few(removal: Removal) -> Iterator[str]:
+    few = [each for each in removal.streams if each.why_few and each.replicas < TOLERANT]
+    if few:
+        yield "These streams get no more replicas. Each pauses while its node restarts:"
+    for each in few[:_NAMED]:
+        yield _wrapped(f"{each.name} of account {each.account_name}: {each.why_few.partition('. ')[0]}", "  - ")
+    if len(few) > _NAMED:
+        yield f"  and {len(few) - _NAMED} more; --json lists all"
+
+
+def _losses(removal: Removal) -> Iterator[str]:
+    if removal.lost:
+        yield one_line(f"DATA LOSS: only {removal.node} has this data:")
+        yield from (_wrapped(each.words, "  - ") for each in removal.lost)
+    for each in removal.doubts:
+        yield _wrapped(f"POSSIBLE DATA LOSS. Unknown: {each}")
+
+
+def _wrapped(text: str, first: str = "") -> str:
+    indent = " " * len(first)
+    return textwrap.fill(
+        one_line(text), _WIDTH, initial_indent=first, subsequent_indent=indent, break_on_hyphens=False,
+        break_long_words=False,
+    )  # fmt: skip
+
+
+def balancer_advice(cluster: Cluster, node: Node | None, name: str) -> tuple[str, ...]:
+    """Return what to change in the load balancers, with file and line if they were read."""
+    files = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
+    pools = [pool for file in files if isinstance(file.content, Seen) for pool in file.content.value.pools]
+    found = tuple(
+        f"In the load balancer, remove {server.address} from {pool.title} ({server.where})."
+        for pool in pools
+        for server in pool.servers
+        if node is not None and server.nodes == (node.name,)
+    )
+    return found or (f"Remove {name} from the load balancer (UI, WebSocket and client ports) and from DNS.",)
+
+
+def result_text(result: Result) -> str:
+    """Return the last lines of a call. The verdict is the last one."""
+    lines = [_wrapped(each) for each in result.problems]
+    if result.advice:
+        lines += ["", "Left for you:", *(_wrapped(each, "  - ") for each in result.advice), ""]
+    compared = f" {plural(result.compared, 'stream')} compared: no difference." if result.compared else ""
+    verdict = {
+        Status.PLANNED: "Nothing was changed.",
+        Status.REFUSED: f"{result.node} was not removed. Nothing was changed.",
+        Status.UNFINISHED: f"The removal of {result.node} is not complete. The same command continues it.",
+        Status.REMOVED: f"{result.node} is removed.{compared}",
+    }[result.status]
+    return "\n".join((*lines, _wrapped(verdict)))
+
+
+def result_document(result: Result) -> dict[str, Any]:
+    """Return the result, with the plan as it was at the start of the call."""
+    removal = result.removal
+    return {
+        "node": result.node,
+        "status": result.status.value,
+        "problems": list(result.problems),
+        "advice": list(result.advice),
+        "streams_compared": result.compared,
+        "plan": None if removal is None else _plan_document(removal),
+    }
+
+
+def _plan_document(removal: Removal) -> dict[str, Any]:
+    return {
+        "is_up": removal.is_up,
+        "is_peer": removal.is_peer,
+        "remaining": list(removal.remaining),
+        "streams": [
+            {
+                "account": each.account,
+                "stream": each.name,
+                "treatment": each.treatment.value,
+                "replicas_before": each.had,
+                "replicas": each.replicas,
+                "bytes": each.size,
+                "consumers": list(each.consumers),
+                "why_few_replicas": each.why_few,
+            }
+            for each in removal.streams
+            if each.changes or each.why_few
+        ],
+        "routes": [{"node": node, "address": address} for node, address in removal.routes],
+        "restarts": list(removal.restarts),
+        "lost": [{"account": each.account, "stream": each.stream, "consumer": each.consumer} for each in removal.lost],
+        "unknown": list(removal.doubts),
+    }

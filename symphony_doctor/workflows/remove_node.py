@@ -1,0 +1,425 @@
+"""The removal of a node: its data first, then the service, the peer, the routes and the restarts of the others.
+
+Every phase is planned again from the cluster, so a further call continues wherever one has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+from nats.aio.client import Client
+
+from symphony_doctor.errors import DoctorError, UsageError
+from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation, confirmation, shell_line
+from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.remedies import journal as journals
+from symphony_doctor.remedies.access import RepairAccess, missing_credentials
+from symphony_doctor.remedies.actions import config, meta
+from symphony_doctor.remedies.lock import locked
+from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
+from symphony_doctor.remedies.remote_lock import locked_remotely
+from symphony_doctor.remedies.removal_journal import RemovalJournal
+from symphony_doctor.remedies.repair_options import RepairOptions
+from symphony_doctor.remedies.retirement import retire
+from symphony_doctor.remedies.step_io import ELECTION, StepIO
+from symphony_doctor.remedies.temporary_keys import TemporaryKeys
+from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text
+from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.ledger import Record
+from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
+from symphony_doctor.safety.removal import (
+    Removal,
+    Unready,
+    dropped_routes,
+    find_node,
+    former_nodes,
+    is_known,
+    plan_removal,
+)
+from symphony_doctor.workflows.gather import observe
+from symphony_doctor.workflows.remove_node_streams import FAILURES, StreamWork
+from symphony_doctor.workflows.repair import RepairSetting, cluster_title, journal_of, restarter_of
+from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
+from symphony_doctor.workflows.restarter import Phase, Restarter
+
+Agree = Callable[[str, str], bool]
+"""Asks a question. If the second argument is not empty, the answer must be that name."""
+
+_SETTLES: Final = 120.0
+"""Seconds in which the cluster must follow a change."""
+
+_ROUNDS: Final = 3
+"""How often the streams are prepared: meanwhile, clients can create new ones on the node."""
+
+_CURABLE: Final = frozenset({Ground.MEMORY, Ground.SINGLE_COPY, Ground.REPLICAS, Ground.UNKNOWN})
+"""Objections of the gate that the plan or some waiting can remove."""
+
+
+class NoEvidence(DoctorError):  # noqa: N818 - named by what it is
+    """The doctor cannot see the whole cluster."""
+
+    exit_code = 3
+
+
+class NodeRemoval:
+    """One call of `remove-node`. ``tell`` gets the plan and the progress, and must mask secrets."""
+
+    _cluster: Cluster
+    _book: RemovalJournal
+
+    def __init__(
+        self, name: str, setting: RepairSetting, options: RepairOptions, tell: Callable[[str], None], agree: Agree
+    ) -> None:
+        self._name, self._setting, self._options, self._tell, self._agree = name, setting, options, tell, agree
+        self._journal = journal_of(options, setting)
+        self._addresses: set[str] = set()
+        self._advice: list[str] = []
+        self._records: tuple[Record, ...] = ()
+        self._accepted: frozenset[OnlyCopy] | None = None
+
+    async def run(self) -> Result:
+        """Plan, ask and remove. Raises ``UsageError`` for an unknown node, ``NoEvidence`` without access."""
+        await self._survey()
+        try:
+            await self._start_interrupted()
+            removal = await self._plan(ELECTION if not self._book.is_continued else _SETTLES)
+            if removal.is_done and not self._book.is_continued:
+                return Result(self._name, Status.REMOVED, removal, advice=tuple(self._advice))
+            self._tell(plan_text(removal, controls=self._controls(removal)) + "\n")
+        except FAILURES as error:
+            if isinstance(error, UsageError):
+                raise
+            return Result(self._name, Status.REFUSED, problems=tuple(str(error).splitlines()))
+        if problems := tuple(self._preflight(removal)):
+            return Result(self._name, Status.REFUSED, removal, problems)
+        if self._options.dry_run:
+            return Result(self._name, Status.PLANNED, removal, advice=tuple(self._advice))
+        if problems := self._confirm(removal):
+            return Result(self._name, Status.REFUSED, removal, problems)
+        async with self._locked():
+            try:
+                problems = await self._carry_out()
+            except FAILURES as error:
+                problems = tuple(str(error).splitlines())
+        if problems:
+            return Result(self._name, Status.UNFINISHED, removal, problems)
+        compared = sum(len(each.streams) for each in self._records)
+        return Result(self._name, Status.REMOVED, removal, advice=tuple(self._advice), compared=compared)
+
+    async def _survey(self) -> None:
+        """Observe the cluster, and leave out the directories of nodes that were removed earlier."""
+        cluster, name = await self._observe(), self._name
+        system = system_account(cluster)
+        if not any(each.is_up for each in cluster.nodes):
+            raise NoEvidence("Could not connect to any node. Use `symphony-doctor run` to find out why")
+        if system is None or not self._access.has_key(system, cluster):
+            raise NoEvidence(f"Cannot see all streams: {missing_credentials(system or '', cluster)}")
+        self._book = RemovalJournal(self._journal, name, system, cluster_title(cluster))
+        if not (is_known(cluster, name) or self._book.is_continued):
+            raise UsageError(f"The cluster has no node {name}. Its nodes: {join_names(n.name for n in cluster.nodes)}")
+        node, former = find_node(cluster, name, self._book.progress.addresses), former_nodes(cluster)
+        self._addresses = {*self._book.progress.addresses, *(dropped_routes(cluster) if node in former else ())}
+        files = f"Its files stay in {node.directory}" if node is not None and node.directory else "Its files stay"
+        self._advice = [
+            *balancer_advice(cluster, node, name),
+            f"Remove {name} from the inventory and from monitoring.",
+            f"{files}. They contain the seeds of the cluster: protect or erase them. Never start {name} with them.",
+        ]
+        await self._leave_out({each.directory for each in former})
+
+    async def _leave_out(self, places: set[str | None]) -> None:
+        request = self._setting.request
+        kept = tuple(each for each in request.directories if each.place not in places)
+        # the operator may work on the removed node, whose directory then is the only way to the others
+        if kept and kept != request.directories:
+            self._setting = replace(self._setting, request=replace(request, directories=kept))
+            await self._observe()
+
+    async def _observe(self) -> Cluster:
+        self._cluster = await observe(self._setting.request, self._setting.known)
+        return self._cluster
+
+    async def _plan(self, patience: float = _SETTLES, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
+        """Plan from the last observation, and from new ones during an election or ``until`` a change shows.
+
+        Raises ``RepairRefused``.
+        """
+        end = time.monotonic() + patience
+        while True:
+            has_access = partial(self._access.can, cluster=self._cluster)
+            found = plan_removal(self._cluster, self._name, has_access, self._addresses)
+            is_over = time.monotonic() > end
+            if isinstance(found, Removal) and (until(found) or is_over):
+                self._addresses.update(found.addresses)
+                return replace(found, doubts=()) if self._book.progress.is_emptied else found
+            if isinstance(found, Refusal) and (is_over or not isinstance(found, Unready)):
+                raise RepairRefused(found.reason)
+            await asyncio.sleep(1)
+            await self._observe()
+
+    async def _replan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
+        await self._observe()
+        return await self._plan(until=until)
+
+    @property
+    def _access(self) -> RepairAccess:
+        return repair_access_of(self._setting.request, self._options, self._cluster)
+
+    @property
+    def _shells(self) -> dict[str, NodeShell]:
+        return shells_of(self._setting.request, self._options, self._cluster)
+
+    def _controls(self, removal: Removal) -> dict[str, NodeShell]:
+        """Return the nodes that the doctor can stop. A StatefulSet would start the pod of the removed one again."""
+        return {name: each for name, each in self._shells.items() if name != removal.node or each.pod is None}
+
+    def _work(self, removal: Removal) -> StreamWork:
+        return StreamWork(removal, self._cluster, self._keys)
+
+    @property
+    def _keys(self) -> TemporaryKeys:
+        seconds = self._setting.request.seconds
+        return TemporaryKeys(self._access, self._journal, self._tell, seconds, cluster_title(self._cluster))
+
+    def _restarter(self) -> Restarter:
+        restarter = restarter_of(self._setting, self._options, self._tell)
+        # the plan names the streams that cannot have enough replicas
+        restarter.consent = Consent(pauses=True)
+        return restarter
+
+    @asynccontextmanager
+    async def _locked(self) -> AsyncIterator[None]:
+        """Hold the locks of the journal and of the nodes that are up: the host of another may be gone."""
+        access, up = self._access, {each.name for each in self._cluster.nodes if each.is_up}
+        self._journal.prepare()
+        async with locked_remotely([each for name, each in access.remote.items() if name in up]):
+            with locked([self._journal.directory, *(each for name, each in access.directories.items() if name in up)]):
+                yield
+
+    async def _start_interrupted(self) -> None:
+        """Finish the restart of a remaining node, if the last call ended in the middle of it."""
+        name = self._book.progress.restarting
+        node = self._cluster.node(name)
+        if node is None or self._options.dry_run:
+            return
+        if not node.is_up and not self._agree(f"The last call has stopped {name}. Start it?", ""):
+            return
+        async with self._locked():
+            await self._restarter().in_turn([name], begun=[name])
+            self._book.update(f"{name} is up again", restarting="")
+        await self._observe()
+
+    def _preflight(self, removal: Removal) -> Iterator[str]:
+        """Yield what would keep the plan from being completed."""
+        cluster, access = self._cluster, self._access
+        accounts = dict.fromkeys(each.account for each in removal.streams if each.changes)
+        if lacking := [each for each in accounts if not access.can(each, cluster)]:
+            more = f" ({plural(len(lacking), 'account')} in all)" if len(lacking) > 1 else ""
+            yield f"Cannot change streams{more}: {missing_credentials(lacking[0], cluster)}"
+        gate, node = Gate(cluster, is_preview=True), find_node(cluster, self._name)
+        stopped = [*([node.name] if node is not None and removal.is_up else []), *removal.restarts]
+        for name in stopped:
+            # with a node down, the quorum is judged after the removal of its peer
+            later = _CURABLE if removal.is_up else {*_CURABLE, Ground.QUORUM}
+            yield from (
+                f"{name} cannot be stopped: {e.sentence}" for e in gate.objections((name,)) if e.ground not in later
+            )
+
+    def _confirm(self, removal: Removal) -> tuple[str, ...]:
+        """Ask for the plan, and by name for a loss. Return why it is not confirmed."""
+        name = self._name
+        if removal.lost or removal.doubts:
+            if name not in self._options.confirmed and not self._agree(f"Remove {name} and lose this data", name):
+                return (
+                    f"To keep this data, start {name} and run the command again.",
+                    f"If {name} is permanently lost, confirm the loss with {confirmation(name)}",
+                )
+            self._accepted = frozenset(removal.lost)
+            if name not in self._options.confirmed:
+                return ()
+        return () if self._agree("Apply this plan?", "") else ("The plan was not confirmed.",)
+
+    async def _carry_out(self) -> tuple[str, ...]:
+        """Run the phases that are left. Return what the operator must do before the removal is complete."""
+        removal = await self._replan()
+        self._book.update("begun", addresses=removal.addresses)
+        if self._keys.left(self._cluster):
+            await self._keys.remove_left(self._cluster, self._work(removal).endpoints)
+        await self._record(removal)
+        if removal.is_up:
+            removal = await self._empty(removal)
+            if removal.node not in self._controls(removal):
+                return (
+                    f"All data of {removal.node} is on other nodes now, but it cannot be stopped from here.",
+                    "Use --ssh, or stop it and keep it from starting again. In Kubernetes, scale the StatefulSet down.",
+                )
+            removal = await self._stop(removal)
+        removal = await self._remove_peer(removal)
+        self._tell("Wait until all streams have their replicas ...")
+        await self._work(removal).complete(self._records)
+        # a restart can give the lead to a replica that lacks messages
+        removal = await self._compare()
+        left = [*await self._edit_routes(removal)]
+        left += await self._restart_others()
+        if not left:
+            self._book.finish("removed")
+        return tuple(left)
+
+    async def _record(self, removal: Removal) -> None:
+        """Take the records of the ledger, unless an earlier call has taken them."""
+        self._records = self._book.records()
+        if not self._records:
+            self._records = await self._work(removal).record()
+            self._book.update("streams recorded", records=self._book.keep(self._records))
+
+    async def _compare(self) -> Removal:
+        """Compare all replicas with the records, and return the new plan. Raises ``RepairFailed`` on a difference."""
+        self._tell("Compare all replicas ...")
+        removal = await self._replan()
+        if differences := await self._work(removal).compare(self._records):
+            raise RepairFailed("\n".join((*differences, "Check these streams with `symphony-doctor verify`.")))
+        return removal
+
+    async def _empty(self, removal: Removal) -> Removal:
+        """Change streams until the node has no only copy."""
+        for _ in range(_ROUNDS):
+            if not removal.unprepared:
+                break
+            self._tell(f"Scale or move {plural(len(removal.unprepared), 'stream')} ...")
+            self._book.update(f"scale or move {first_few([each.name for each in removal.unprepared], 5)}")
+            await self._work(removal).prepare()
+            removal = await self._compare()
+        return removal
+
+    async def _stop(self, removal: Removal) -> Removal:
+        name, restarter = removal.node, self._restarter()
+        await restarter.diagnose()
+        if why := await restarter.prepare(name, Operation.STOP):
+            raise RepairRefused(f"{name} was not stopped: {why}")
+        for each in lost_with(restarter.cluster, Operation.REMOVE, (name,)) if removal.is_peer else ():
+            why = f"only it has {each.words}" if isinstance(each, OnlyCopy) else f"unknown: {each.missing.why}"
+            raise RepairRefused(f"{name} was not stopped: {why}")
+        self._book.update(f"stop {name}", is_emptied=True)
+        await restarter.control(name, Operation.STOP)
+        await self._observe()
+        removal = await self._plan(ELECTION + _SETTLES, lambda found: not found.is_up)
+        if removal.is_up:
+            raise RepairFailed(f"{name} is still up. Specify the command that stops it with --service")
+        return removal
+
+    async def _remove_peer(self, removal: Removal) -> Removal:
+        """Remove the peer of the node, which is down, and leave its directory out from then on."""
+        name, node = removal.node, find_node(self._cluster, self._name, self._addresses)
+        if (removal.doubts and self._accepted is None) or not {*removal.lost} <= (self._accepted or set()):
+            what = first_few([each.words for each in removal.lost], 3) or "some data"
+            raise RepairRefused(f"Only {name} may have {what}. Start {name} again")
+        if removal.is_peer:
+            await self._work(removal).protect()
+        await self._retire(removal)
+        if removal.is_peer:
+            self._tell(f"{name}: remove the peer ...")
+            self._book.update(f"remove the peer {removal.peer}")
+            system = system_account(self._cluster) or ""
+            step = meta.removal_step(removal.server, removal.peer, system, len(removal.remaining) + 1)
+            async with self._work(removal).system(step.access.publish if step.access else ()) as client:
+                await self._until_removed(step, client)
+        streams = dict.fromkeys(each.stream for each in removal.lost if not each.consumer)
+        self._advice += (
+            f"Stream {each} is empty now. To restore it: "
+            + shell_line("symphony-doctor", "backup", "restore", "DIR", f"--stream={each}")
+            for each in streams
+        )
+        await self._leave_out({node.directory} if node is not None else set())
+        return await self._replan(lambda found: not found.is_peer)
+
+    async def _until_removed(self, step: Step, client: Client) -> None:
+        """Apply the step until it works: the meta leader notices the stop only after some seconds."""
+        end = time.monotonic() + _SETTLES
+        while True:
+            try:
+                await self._apply(meta.remove_peer, step, client)
+            except FAILURES:
+                # the response can get lost
+                if not (await self._replan()).is_peer:
+                    return
+                if time.monotonic() > end:
+                    raise
+            else:
+                return
+
+    async def _retire(self, removal: Removal) -> None:
+        """Keep the node from starting again, or tell the operator to do so."""
+        name, shell = removal.node, self._controls(removal).get(removal.node)
+        try:
+            done = await retire(shell) if shell is not None else ""
+        except NodeFailed as error:
+            done = ""
+            self._tell(str(error))
+        if done:
+            self._tell(f"{name}: {done}")
+        else:
+            self._advice.insert(0, f"Make sure that nothing starts {name} again: it would delete its streams.")
+
+    async def _apply(self, action: Action, step: Step, client: Client | None = None) -> str:
+        """Apply one step of an action of `fix`, with its entries in the journal."""
+        access, number = self._access, self._book.next_step()
+
+        def record(before: Mapping[str, object]) -> None:
+            self._book.note(number, journals.BEGAN, step, before=before)
+
+        action_io = StepIO(
+            client,
+            record=record,
+            copy=self._journal.keep,
+            folders=[*access.directories.values(), self._journal.directory],
+            mark=number,
+            seconds=self._setting.request.seconds,
+            remote=access.remote.values(),
+        )
+        words = await action.apply(step, action_io)
+        self._book.note(number, journals.DONE, step, words)
+        return words
+
+    async def _edit_routes(self, removal: Removal) -> list[str]:
+        """Remove the routes to the node. Return a sentence for each file that the operator must edit."""
+        addresses = join_names(removal.addresses)
+        left = [f"On {each}, remove {addresses} from cluster.routes in nats.config." for each in removal.unread]
+        for name, address in removal.routes:
+            change = {"file": "nats.config", "key": "cluster.routes", "operation": "remove", "value": address}
+            steps = config.set_key.plan({**change, "nodes": name}, self._cluster)
+            try:
+                if isinstance(steps, Refusal) or not self._access.has_files(name):
+                    raise RepairRefused(steps.reason if isinstance(steps, Refusal) else "its files cannot be reached")
+                for step in steps:
+                    await self._apply(config.set_key, step)
+                self._tell(f"{name}: removed the route {address} from nats.config")
+            except FAILURES as error:
+                left.append(f"On {name}, remove {address} from cluster.routes in nats.config by hand: {error}")
+        return left
+
+    async def _restart_others(self) -> list[str]:
+        """Restart the nodes that still run with the route. Return a sentence for those that cannot be."""
+        removal = await self._replan()
+        unedited = {*removal.unread, *(name for name, _ in removal.routes)}
+        names = [each for each in removal.restarts if each in self._shells and each not in unedited]
+        if names:
+            restarter = self._restarter()
+
+            def note(name: str, phase: Phase) -> None:
+                self._book.update(f"restart of {name}: {phase}", restarting="" if phase is Phase.DONE else name)
+
+            restarter.note = note
+            await restarter.in_turn(names)
+            await self._compare()
+        if others := [each for each in removal.restarts if each not in names]:
+            return [f"Then restart {join_names(others)}, one at a time. With --ssh, the doctor does all this."]
+        return []

@@ -1,0 +1,150 @@
+"""``remove-node`` from five nodes to three, on untidy data and under load."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import time
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from tests.integration.program import PROGRAM
+from tests.integration.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.untidy import audit, clients, commands, data, reading, site, variants
+from tests.untidy.site import Site
+
+pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+every_version = pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+
+_PHASES = (
+    '"words":"scale or move',
+    '"words":"stop node',
+    '"words":"remove the peer',
+    '"phase":"done","action":"meta.remove-peer"',
+    '"phase":"done","action":"config.set"',
+    ': stopping"',
+)
+"""What the journal gets when each phase begins."""
+
+
+def _command(one: Site, name: str, *more: str) -> list[str]:
+    nodes = [word for node in one.lab.nodes for word in ("--node", str(node.directory))]
+    service = f"{PROGRAM} lab {{action}} {{directory}} --dir {one.root}"
+    access = ["--creds", str(one.lab.system_credentials), "--temporary-keys", "--journal", str(one.root / "journal")]
+    return [str(PROGRAM), "remove-node", name, *nodes, "--service", service, *access, "--yes", *more]
+
+
+async def _place(one: Site, server: str, *names: data.Name) -> None:
+    """Move streams with one replica to a server. Each has its name as a tag."""
+    keys = {each.name: each.key for each in one.lab.keys.users}
+    async with one.lab.system_client() as system:
+
+        async def misplaced() -> list[str]:
+            held = await reading.replicas(one.lab)
+            left = [name for name in names if list(held[name]) != [server]]
+            for account, stream in (name for name in left if len(held[name]) == 1):
+                subject = f"$JS.API.ACCOUNT.STREAM.MOVE.{keys[account]}.{stream}"
+                await system.request(subject, json.dumps({"tags": [server]}).encode(), timeout=30)
+            return [stream for _, stream in left]
+
+        assert await reading.eventually(misplaced, audit.WITHIN, server) == []
+
+
+def _expect_replicated_consumers(one: Site) -> None:
+    for name in ("single", "volatile"):
+        one.records["alice", "ORDERS"].consumers[name].config |= {"num_replicas": 0, "name": name}
+
+
+def _print_pauses(one: Site, since: float) -> None:
+    """Print the longest times between two acknowledged writes."""
+    pauses = {}
+    for stream in one.streams:
+        name = stream.account, stream.name
+        times = sorted(each.sent for each in one.records[name].messages if each.sent > since)
+        pauses[name] = max((later - earlier for earlier, later in pairwise(times)), default=0.0)
+    count = sum(each.sent > since for record in one.records.values() for each in record.messages)
+    for title, names in (("replicated", pauses.keys() - data.UNFIT), ("single copies", data.UNFIT)):
+        longest = sorted(((round(pauses[each], 1), each[1]) for each in names), reverse=True)[:4]
+        print(f"longest pauses in seconds among {count} writes, {title}: {longest}")  # noqa: T201
+
+
+async def _assert_three_nodes(one: Site) -> None:
+    assert [each.name for each in one.lab.nodes if each.pid is not None] == ["node1", "node2", "node3"]
+    assert await variants.single_replicas(one) == data.UNFIT
+    assert set((await audit.replica_counts(one)).values()) == {1, 3}
+    _expect_replicated_consumers(one)
+    assert await audit.after_change(one) == []
+
+
+@every_version
+def test_five_nodes_become_three_under_load(tmp_path: Path, version: str) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=5, server=server) as one:
+            await _place(one, "node5", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            refused = await commands.run(_command(one, "node1"))
+            assert (refused.status, "PINNED" in refused.output) == (1, True)
+            began = time.monotonic()
+            async with clients.busy(one):
+                for name in ("node5", "node4"):
+                    assert (await commands.run(_command(one, name))).status == 0
+            _print_pauses(one, began)
+            await _assert_three_nodes(one)
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+@every_version
+def test_a_removal_that_is_killed_in_each_phase_continues(tmp_path: Path, version: str) -> None:
+    async def kill_in(one: Site, name: str, phase: str, delay: float) -> None:
+        journal = one.root / "journal" / "journal.jsonl"
+        known = len(journal.read_text()) if journal.exists() else 0
+
+        async def has_begun() -> None:
+            while not journal.exists() or phase not in journal.read_text()[known:]:  # noqa: ASYNC110 - a file
+                await asyncio.sleep(0.02)
+            await asyncio.sleep(delay)
+
+        assert (await commands.run(_command(one, name), stop_when=has_begun)).status == -signal.SIGKILL
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=5, server=server) as one:
+            await _place(one, "node5", ("basic", "NOTES"), ("alice", "EVENTS"))
+            async with clients.busy(one):
+                for phase in _PHASES:
+                    await kill_in(one, "node5", phase, 0.0 if "config.set" in phase else 1.0)
+                assert (await commands.run(_command(one, "node5"))).status == 0
+                await kill_in(one, "node4", _PHASES[3], 0.0)
+                assert (await commands.run(_command(one, "node4"))).status == 0
+            await _assert_three_nodes(one)
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+@every_version
+def test_a_dead_node_costs_only_what_was_confirmed(tmp_path: Path, version: str) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=4, server=server) as one:
+            await commands.run(commands.fix(one))
+            await _place(one, "node4", ("basic", "NOTES"))
+            held = await reading.replicas(one.lab)
+            await one.lab.stop_node("node4")
+            refused = await commands.run(_command(one, "node4"))
+            assert (refused.status, "the messages of stream NOTES" in refused.output) == (1, True)
+            for name, record in one.records.items():
+                record.may_be_lost = list(held[name]) == ["node4"]
+                assert not record.may_be_lost or name[1] in refused.output or name[0] != "basic"
+                for consumer, each in record.consumers.items():
+                    each.may_restart = record.may_be_lost or f"{name[1]} > {consumer}" in refused.output
+            async with clients.busy(one):
+                done = await commands.run(_command(one, "node4", "--yes-destructive", "node4"))
+            assert (done.status, "backup restore" in done.output) == (0, True)
+            _expect_replicated_consumers(one)
+            assert await audit.after_change(one) == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
