@@ -29,6 +29,7 @@ COMMANDS = {
     "join": "Turn one instance into a cluster, or add nodes, without data loss.",
     "backup": "Back up a running cluster, check a backup, or restore it.",
     "ok-to-stop": "Check whether nodes can be stopped now.",
+    "remove-node": "Remove a node from the cluster without data loss.",
     "restart": "Restart nodes one at a time, for example for an upgrade.",
     "bundle": "Collect evidence for support; list or check a bundle.",
     "streams": "List all streams with their replicas and leaders.",
