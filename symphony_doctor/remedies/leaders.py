@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Final
 
@@ -44,11 +44,12 @@ _FAILURES: Final = (RepairFailed, RepairRefused, RepairUncertain, DoctorError)
 
 
 class Lead(Struct, frozen=True):
-    """A Raft group that a node leads: a stream, one of its consumers, or the meta group if ``stream`` is empty.
+    """A Raft group that ``server`` leads: a stream, one of its consumers, or the meta group if ``stream`` is empty.
 
     ``successors`` are the servers that can take over.
     """
 
+    server: str
     account: str
     successors: tuple[str, ...]
     stream: str = ""
@@ -90,45 +91,67 @@ def leads_of(cluster: Cluster, node: Node, avoid: Collection[str] = ()) -> Itera
             whole = group.in_sync | group.doubtful
             # before 2.11 the server chooses the successor, so every follower that is up must be fit
             if up & group.members <= whole and (found := successors(whole)):
-                yield Lead(stream.account, found, stream.name)
+                yield Lead(server, stream.account, found, stream.name)
     if not isinstance(node.jetstream, Seen):
         return
     for each in node.jetstream.value.consumers:
         if each.leader == server and (found := successors({*each.followers} - {*each.unheard})):
-            yield Lead(each.account, found, each.stream, each.name)
+            yield Lead(server, each.account, found, each.stream, each.name)
     meta = node.jetstream.value.meta
     if meta is not None and meta.leader == server:
         found = successors([each.name for each in meta.replicas if each.current and not each.offline])
-        yield from (Lead(system_account(cluster) or "", found),) if found else ()
+        yield from (Lead(server, system_account(cluster) or "", found),) if found else ()
 
 
-async def move_leaders(keys: TemporaryKeys, cluster: Cluster, name: str, avoid: Collection[str] = ()) -> Moved:
-    """Move every leader that the access of ``keys`` allows away from a node, and wait for the new leaders."""
-    node = cluster.node(name)
-    if node is None or not node.is_up:
-        return Moved()
+def stalled_leads(cluster: Cluster, node: Node) -> Iterator[Lead]:
+    """Yield the streams and consumers that a node follows, and that its health check names.
+
+    After an upgrade to 2.15, a follower can be missing from its own list of peers. It then stores entries and commits
+    none, until a new leader sends the list (raft.go, votingMemberLocked).
+    """
+    problems = "\n".join(node.health.value.problems) if isinstance(node.health, Seen) else ""
+    up = {each.peer_name for each in cluster.nodes if each.is_up} - {node.peer_name}
+    if not problems:
+        return
+    for stream in cluster.streams:
+        if (
+            (state := stream.state) is not None
+            and state.leader in up
+            and f"'{stream.account} > {stream.name}'" in problems
+        ):
+            found = tuple(each.name for each in state.replicas if each.current and each.name in up)
+            yield from (Lead(state.leader, stream.account, found, stream.name),) if found else ()
+    for other in cluster.nodes:
+        for each in other.jetstream.value.consumers if isinstance(other.jetstream, Seen) else ():
+            if each.leader in up and f"'{each.account} > {each.stream} > {each.name}'" in problems:
+                found = tuple(sorted(up.intersection(each.followers).difference(each.unheard)))
+                yield from (Lead(each.leader, each.account, found, each.stream, each.name),) if found else ()
+
+
+async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Lead]) -> Moved:
+    """Move the leaders that the access of ``keys`` allows, and wait for the new ones."""
     by_account: dict[str, list[Lead]] = {}
-    for lead in leads_of(cluster, node, avoid):
+    for lead in leads:
         by_account.setdefault(lead.account, []).append(lead)
-    usable = {key: leads for key, leads in by_account.items() if keys.repair_access.can(key, cluster)}
-    mover, turns = _Mover(keys, cluster, node.peer_name), asyncio.Semaphore(_ACCOUNTS_AT_ONCE)
+    usable = {key: own for key, own in by_account.items() if keys.repair_access.can(key, cluster)}
+    mover, turns = _Mover(keys, cluster), asyncio.Semaphore(_ACCOUNTS_AT_ONCE)
 
-    async def of_account(leads: Sequence[Lead]) -> int:
+    async def of_account(own: Sequence[Lead]) -> int:
         async with turns:
-            return await mover.move_all(leads)
+            return await mover.move_all(own)
 
     moved = sum(await asyncio.gather(*(of_account(each) for each in usable.values() if each[-1].stream)))
-    for leads in (each for each in usable.values() if not each[-1].stream):
-        moved += await mover.move_all(leads)
+    for own in (each for each in usable.values() if not each[-1].stream):
+        moved += await mover.move_all(own)
     tried = sum(map(len, usable.values()))
     return Moved(moved, sum(map(len, by_account.values())) - tried, tried - moved)
 
 
 class _Mover:
-    """The moves away from one server. It spreads the leaders evenly over the successors."""
+    """The moves in one cluster. It spreads the leaders evenly over the successors."""
 
-    def __init__(self, keys: TemporaryKeys, cluster: Cluster, server: str) -> None:
-        self._keys, self._cluster, self._server = keys, cluster, server
+    def __init__(self, keys: TemporaryKeys, cluster: Cluster) -> None:
+        self._keys, self._cluster = keys, cluster
         self._led = Counter(each.state.leader for each in cluster.streams if each.state is not None)
 
     async def move_all(self, leads: Sequence[Lead]) -> int:
@@ -164,7 +187,7 @@ class _Mover:
                 group = (await account.ask(f"$JS.API.{kind}.INFO.{name}")).get("cluster")
             else:
                 group = ((await account.ask(_META_STATE)).get("data") or {}).get("meta_cluster")
-            return (group or {}).get("leader", "") not in {"", self._server}
+            return (group or {}).get("leader", "") not in {"", lead.server}
 
         with suppress(*_FAILURES):
             # nats-server 2.10 rejects a preferred leader

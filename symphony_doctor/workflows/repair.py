@@ -37,7 +37,7 @@ from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undone, endpoints_of, locked_for
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
 from symphony_doctor.remedies.journal import Journal, default_directory
-from symphony_doctor.remedies.leaders import Moved, move_leaders
+from symphony_doctor.remedies.leaders import Lead, Moved, move_leaders
 from symphony_doctor.remedies.lock import locked
 from symphony_doctor.remedies.node_shell import NodeShell, shell_of
 from symphony_doctor.remedies.plan import make_plan
@@ -328,7 +328,7 @@ async def _restart(
         restarter.tell,
         failed_restarts,
         {each.code for each in setting.checks} - {each.code for each in chosen} | repair_options.others(seen[0]),
-        restarter.move_leaders,
+        restarter.mover,
     )
 
 
@@ -336,18 +336,18 @@ def restarter_of(setting: RepairSetting, repair_options: RepairOptions, tell: Ca
     """Return what restarts nodes and moves leaders with the access of a repair. ``tell`` must mask secrets."""
     request, journal = setting.request, journal_of(repair_options, setting)
 
-    async def move(cluster: Cluster, name: str, avoid: Collection[str]) -> Moved:
+    async def move(cluster: Cluster, leads: Sequence[Lead]) -> Moved:
         repair_access = repair_access_of(request, repair_options, cluster)
         if repair_access.makes_keys:
             journal.prepare()
         keys = TemporaryKeys(repair_access, journal, tell, request.seconds, cluster_title(cluster))
-        return await move_leaders(keys, cluster, name, avoid)
+        return await move_leaders(keys, cluster, leads)
 
     return Restarter(
         partial(shells_of, request, repair_options),
         partial(_rediagnose, setting, setting.checks),
         tell,
-        move_leaders=move,
+        mover=move,
         glance=partial(_rediagnose, setting, ()),
     )
 

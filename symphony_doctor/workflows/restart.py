@@ -94,7 +94,7 @@ async def restart_nodes(
     tell: Tell,
     failed_restarts: Collection[tuple[str, str]] = (),
     ignored: Collection[str] = (),
-    move_leaders: LeaderMover | None = None,
+    mover: LeaderMover | None = None,
 ) -> frozenset[str]:
     """Start or restart the nodes that need it, and return them.
 
@@ -109,7 +109,7 @@ async def restart_nodes(
         tell(f"Restart {listing(missing)} by hand{'. Use --node to let the doctor do this' if is_unknown else ''}")
     if not reachable or not agree(f"Restart Symphony on {listing(reachable)}, one node at a time?"):
         return frozenset()
-    restarter = Restarter(lambda _: shells, rediagnose, tell, move_leaders=move_leaders)
+    restarter = Restarter(lambda _: shells, rediagnose, tell, mover=mover)
     restarter.seen = seen
     done: set[str] = set()
     restarted: set[str] = set()

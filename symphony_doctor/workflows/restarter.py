@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final
+
+from msgspec.structs import replace
 
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.cluster import Cluster, Node
@@ -21,7 +23,7 @@ from symphony_doctor.model.log import FatalLine
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.remedies.leaders import Moved, meta_leader
+from symphony_doctor.remedies.leaders import Lead, Moved, leads_of, meta_leader, stalled_leads
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import ELECTION
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
@@ -33,7 +35,7 @@ from symphony_doctor.workflows.second_sample import sampled_again
 Diagnosis = tuple[Report, Cluster]
 Diagnoser = Callable[[], Awaitable[Diagnosis]]
 Tell = Callable[[str], None]
-LeaderMover = Callable[[Cluster, str, Collection[str]], Awaitable[Moved]]
+LeaderMover = Callable[[Cluster, Sequence[Lead]], Awaitable[Moved]]
 
 WITHIN: Final = 180.0
 """Seconds in which a node must be healthy again. They begin anew whenever it loads or fetches more data."""
@@ -87,11 +89,11 @@ class Restarter:
         rediagnose: Diagnoser,
         tell: Tell,
         *,
-        move_leaders: LeaderMover | None = None,
+        mover: LeaderMover | None = None,
         glance: Diagnoser | None = None,
     ) -> None:
         self._glance = glance or rediagnose
-        self.shells, self.rediagnose, self.tell, self.move_leaders = shells, rediagnose, tell, move_leaders
+        self.shells, self.rediagnose, self.tell, self.mover = shells, rediagnose, tell, mover
         self.consent, self.within = Consent(), WITHIN
         self.note: Callable[[str, Phase], None] = lambda _name, _phase: None
 
@@ -120,7 +122,7 @@ class Restarter:
             is_up_enough = any(_node(self.cluster, each).is_down for each in left)
             if name in begun and _node(self.cluster, name).is_up:
                 self.tell(f"{name}: wait until it is healthy ...")
-                await self.recover(name, self.seen, is_up_enough=is_up_enough)
+                await self.recover(name, _without_findings_on(self.seen, name), is_up_enough=is_up_enough)
             else:
                 await self._restart(name, "" if name in begun else command, is_up_enough=is_up_enough)
             self.note(name, Phase.DONE)
@@ -131,6 +133,8 @@ class Restarter:
             raise RestartFailed(f"{name} was not restarted: {why}")
         before, shell = self.seen, self._shell(name)
         former = server_id(self.cluster, name)
+        if not _node(self.cluster, name).is_up:
+            before = _without_findings_on(before, name)
         if operation is not Operation.START:
             self.note(name, Phase.STOPPING)
         if command:
@@ -194,7 +198,7 @@ class Restarter:
         found = await self.gate(name, operation)
         gate = Gate(self.cluster)
         is_serving = operation is not Operation.START and gate.has_quorum and gate.serves((name,))
-        if is_serving and not found and self.move_leaders is not None:
+        if is_serving and not found:
             moved = await self.move_leaders(self.cluster, name, avoid)
             if moved != Moved():
                 self.tell(f"{name}: {_moved_words(moved)}")
@@ -202,6 +206,22 @@ class Restarter:
                 await self.diagnose()
                 found = await self.gate(name, operation)
         return found[0].sentence if found else ""
+
+    async def move_leaders(self, cluster: Cluster, name: str, avoid: Collection[str] = ()) -> Moved:
+        """Move the leaders away from a node as far as the access allows, if possible not to those in ``avoid``."""
+        node = _node(cluster, name)
+        return await self.mover(cluster, [*leads_of(cluster, node, avoid)]) if self.mover and node.is_up else Moved()
+
+    async def _renew_leaders(self, name: str, renewed: set[tuple[str, str, str]]) -> None:
+        """Change the leader of each group in which a node is stalled, unless it is among the ``renewed``."""
+        found = stalled_leads(self.cluster, _node(self.cluster, name))
+        leads = {key: each for each in found if (key := (each.account, each.stream, each.consumer)) not in renewed}
+        if not leads or self.mover is None:
+            return
+        renewed.update(leads)
+        self.tell(f"{name}: {plural(len(leads), 'replica')} stalled; change the leaders ...")
+        if (await self.mover(self.cluster, [*leads.values()])).without_access:
+            self.tell(f"{name}: no credentials for that. Use --repair-creds FILE or --temporary-keys")
 
     async def control(self, name: str, operation: Operation, shell: NodeShell | None = None) -> None:
         """Start, stop or restart the service of a node, without the gate. Raises ``RestartFailed``."""
@@ -222,7 +242,7 @@ class Restarter:
         of the server that must have ended.
         """
         wait = _Recovery(name, before, former, self.within)
-        told = time.monotonic()
+        told, renewed = time.monotonic(), set[tuple[str, str, str]]()
         while True:
             await asyncio.sleep(1)
             obstacle = wait.obstacle(await self.diagnose(), is_up_enough=is_up_enough)
@@ -234,6 +254,8 @@ class Restarter:
                 if former and server_id(self.cluster, name) == former:
                     raise RestartFailed(f"{name} was not restarted. {_wrong_service(self._shell(name), 'restart')}")
                 raise RestartFailed("\n".join((f"{name} did not return: {obstacle}", *_causes(self.seen, name))))
+            if wait.is_stalled:
+                await self._renew_leaders(name, renewed)
             if time.monotonic() > told + _PROGRESS:
                 told = time.monotonic()
                 self.tell(f"{name}: waiting: {obstacle or 'it has findings from before the restart'}")
@@ -259,6 +281,12 @@ class _Recovery:
         self._least: tuple[int, int] | None = None
         self._loading: tuple[str, ...] = ()
         self._hopeless_since: float | None = None
+        self._advanced_at = self._start
+
+    @property
+    def is_stalled(self) -> bool:
+        """Tell whether the node has been up for a while, and its replicas have not advanced."""
+        return time.monotonic() > self._advanced_at + ELECTION
 
     @property
     def is_over(self) -> bool:
@@ -278,6 +306,7 @@ class _Recovery:
             return "its old server still runs"
         if node is None or not node.is_up:
             self._previous = self._lagging = None
+            self._advanced_at = now
             if node is None or not node.loading:
                 return "it is down"
             if node.loading != self._loading:
@@ -299,7 +328,7 @@ class _Recovery:
         self._lagging, left = found, (len(found), sum(found.values()))
         if self._least is None or left < self._least:
             self._until = max(self._until, time.monotonic() + self._within) if self._least and found else self._until
-            self._least = left
+            self._least, self._advanced_at = left, time.monotonic()
         if found:
             behind = f", behind by {plural(left[1], 'message')}" if left[1] else ""
             return f"{plural(len(found), 'replica')} out of sync{behind}: {first_few([name for _, name in found], 3)}"
@@ -327,6 +356,12 @@ def operation_for(node: Node, command: str = "") -> Operation:
 
 def _node(cluster: Cluster, name: str) -> Node:
     return cluster.node(name) or Node(name)
+
+
+def _without_findings_on(seen: Diagnosis, name: str) -> Diagnosis:
+    """Return a diagnosis as the baseline of a node whose state before its stop is unknown: it must become healthy."""
+    report, cluster = seen
+    return replace(report, findings=tuple(each for each in report.findings if name not in each.finding.nodes)), cluster
 
 
 def _moved_words(moved: Moved) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -14,8 +15,9 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.report import Report
+from symphony_doctor.model.server import Health
 from symphony_doctor.remedies.journal import Journal
-from symphony_doctor.remedies.leaders import leads_of, meta_leader
+from symphony_doctor.remedies.leaders import Lead, Moved, leads_of, meta_leader
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.restart_record import VALID, RestartRecord, open_record
 from symphony_doctor.safety.gate import Consent, Gate, Ground
@@ -140,3 +142,23 @@ def test_the_name_of_a_node_stays_one_word_of_the_command(tmp_path: Path) -> Non
 def test_a_failed_command_is_reported_with_its_last_lines(tmp_path: Path) -> None:
     with pytest.raises(NodeFailed, match=r"(?s)status 7\n  12\n.*  20\n  why$"):
         asyncio.run(shell(tmp_path).maintain("seq 20; echo why >&2; exit 7"))
+
+
+def test_a_stalled_replica_gets_a_new_leader_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its server names it in the health check. The stalled node is not a successor."""
+    monkeypatch.setattr("symphony_doctor.workflows.restarter.ELECTION", -1.0)
+    problem = f"JetStream stream '{USER} > CACHE' is not current: group node unhealthy"
+    stalled = changed(cache(1500, node2=300), "node2", health=Seen(Health(ok=False, problems=(problem,)), "HEALTHZ"))
+    samples, moves = [stalled, stalled, cache(1500)], list[Lead]()
+    report = diagnose((), healthy())
+
+    async def rediagnose() -> tuple[Report, Cluster]:
+        return report, samples.pop(0)
+
+    async def mover(_: Cluster, leads: Sequence[Lead]) -> Moved:
+        moves.extend(leads)
+        return Moved(moved=len(leads))
+
+    restarter = Restarter(lambda _: {}, rediagnose, lambda _: None, mover=mover)
+    assert asyncio.run(restarter.recover("node2", (report, cache(1500))))
+    assert moves == [Lead("node1", USER, ("node3",), "CACHE")]
