@@ -26,7 +26,7 @@ node, and `--creds` for the system account, it sees the whole cluster.
 | What can I give it? | [Options and exit status](options.md) |
 | The cluster does not form, or data is missing | [Troubleshooting](troubleshooting.md) |
 | How do I repair what it found? | [Repairs](repairs.md) |
-| May I stop this node now? | [Stopping a node](stopping-a-node.md) |
+| How do I restart, upgrade or remove a node? | [Maintenance](maintenance.md) |
 | What must I never do? | [How clusters lose data](keeping-data.md) |
 | How do I send evidence to support? | [Support bundles](bundles.md) |
 | How do I run it every minute? | [Monitoring](monitoring.md) |
