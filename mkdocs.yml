@@ -47,7 +47,7 @@ nav:
   - Repair and maintain:
       - Repairs: repairs.md
       - Room for more replicas: preflight.md
-      - Stopping a node: stopping-a-node.md
+      - Maintenance: maintenance.md
       - How clusters lose data: keeping-data.md
       - Remove a node: removing-a-node.md
   - Support bundles: bundles.md

@@ -26,6 +26,9 @@ RUN_BY = {
         "test_the_commands_for_a_directory_of_checks": r"--checks-dir \./rules",
         "test_the_commands_for_a_built_in_check": r"--built-in|-m pytest tests/",
     },
+    "hosts/test_restart_on_hosts.py": {
+        "test_an_upgrade_runs_on_each_host_while_its_service_is_stopped": r"^symphony-doctor restart ",
+    },
     "integration/test_kubernetes.py": {
         "test_a_pod_without_a_shell_is_read_through_a_debug_pod": r"--debug-pods",
         "test_nodes_are_found_and_asked_through_kubectl": r"--kubernetes",
