@@ -10,11 +10,15 @@ from datetime import datetime
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies.journal import Entry, Journal, last_of_each
 
 ACTION: Final = "node.rolling-restart"
+
+STARTING: Final = "starting"
+"""The phase of a node that was stopped, and on which the command has succeeded."""
 
 VALID: Final = 12 * 3600.0
 """Seconds for which an unfinished restart can be continued. A later call has another reason, and needs every node."""
@@ -37,13 +41,18 @@ class RestartRecord(Struct, frozen=True):
     """digest of the nodes and the command; the command itself can contain a secret"""
     last: Mapping[str, Entry] = {}
 
-    def begin(self) -> None:
-        """Write the nodes that no earlier call has planned."""
-        self.journal.append(*(self._entry(name, journals.PLANNED) for name in self.names if name not in self.last))
+    def begin(self, order: Iterable[str]) -> None:
+        """Write the nodes that no earlier call has planned, in the order of their restarts."""
+        self.journal.append(*(self._entry(name, journals.PLANNED) for name in order if name not in self.last))
 
     def note(self, name: str, phase: str, server: str = "") -> None:
         """Write the phase of a node, with the id of the server that is about to stop."""
         self.journal.append(self._entry(name, phase, server))
+
+    def fail(self, name: str, why: str) -> None:
+        """Add the reason of a failure to the last phase of a node."""
+        last = last_of_each(self.journal.entries())[self._entry(name, "").step]
+        self.journal.append(replace(last, at=journals.now(), words=why))
 
     def _entry(self, name: str, phase: str, server: str = "") -> Entry:
         return Entry(
@@ -70,6 +79,10 @@ def open_record(
     if resumes and plans:
         entries = tuple(each for each in own if each.step.startswith(f"{plans[-1]}-"))
         last = {each.where: each for each in last_of_each(entries).values()}
+        for each in own[own.index(entries[-1]) :]:
+            # another job has brought back the node that did not start
+            if each.phase == journals.DONE and each.where in last and last[each.where].phase == STARTING:
+                last[each.where] = each
         is_open = any(each.phase != journals.DONE for each in last.values())
         if is_open and _is_recent(entries, now):
             return RestartRecord(journal, plans[-1], nodes, cluster, identity, job, last)

@@ -23,6 +23,7 @@ from symphony_doctor.model.log import FatalLine
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.remedies import restart_record
 from symphony_doctor.remedies.leaders import Lead, Moved, leads_of, meta_leader, stalled_leads
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import ELECTION
@@ -67,7 +68,7 @@ class Phase(StrEnum):
 
     STOPPING = "stopping"
     RUNNING = "running the command"
-    STARTING = "starting"
+    STARTING = restart_record.STARTING
     DONE = "done"
 
 
@@ -157,7 +158,7 @@ class Restarter:
             await shell.maintain(command)
         except NodeFailed as error:
             raise RestartFailed(
-                f"{error}\n{name} is down. To start it without the command: symphony-doctor restart {name}"
+                f"{error}\n{name} is down. To only start it, use `restart {name}` without --run."
             ) from None
         self.note(name, Phase.STARTING)
         # the command can have changed the configuration or the store

@@ -35,6 +35,8 @@ from symphony_doctor.workflows.restarter import Phase, RestartFailed, Tell, in_o
 FAILED, INCOMPLETE = 1, 3
 
 _MOST_LOSSES: Final = 20
+_CREDENTIALS: Final = "Run `symphony-doctor credentials` once, and then this command again."
+_DIAGNOSE: Final = "Run `symphony-doctor run` to find the cause."
 _REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
 
 
@@ -116,7 +118,7 @@ class RollingRestart:
         for name in left:
             self._nodes[name].commands = _commands(shells[name], cluster, options.command, has_begun=name in begun)
         objections = await self._objections(left, begun)
-        self._show(record, shells, objections)
+        self._show(shells, objections, self._notes(record, begun - done))
         if refusal := self._refusal(objections):
             return self._result(FAILED, f"{refusal}Nothing was changed.")
         if self._repair_options.dry_run:
@@ -166,57 +168,58 @@ class RollingRestart:
         return [each for each in objections if not consent.covers(each, stop)]
 
     def _show(
-        self, record: RestartRecord, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]]
+        self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], notes: Iterable[str]
     ) -> None:
+        shown: set[Objection] = set()
         cluster = self._restarter.cluster
         leader, lines = meta_leader(cluster), [f"Restart {plural(len(objections), 'node')}, one at a time:"]
         for at, (name, found) in enumerate(objections.items(), 1):
-            notes = ["meta leader"] * (name == leader) + ["down"] * (not _is_up(cluster, name))
+            roles = ["meta leader"] * (name == leader) + ["down"] * (not _is_up(cluster, name))
             host = f" on {shells[name].control_host}" if shells[name].control_host else ""
-            remark = f" ({', '.join(notes)})" if notes else ""
+            remark = f" ({', '.join(roles)})" if roles else ""
             lines.append(f"  {at}. {one_line(name + remark + host)}")
             lines += (f"     $ {one_line(each)}" for each in self._nodes[name].commands)
             self._nodes[name].objections = tuple(each.sentence for each in found)
-            for each in found:
+            for each in (each for each in found if each not in shown or each.ground is not Ground.UNKNOWN):
+                shown.add(each)
                 most = _MOST_LOSSES if each.ground is Ground.MEMORY else 3
                 reason = f"{each.text}: {first_few(each.items, most)}" if each.items else each.text
                 lines += wrapped(f"{one_line(reason)}.", "     ")
-        self._tell("\n".join((*lines, *(line for each in self._notes(record) for line in wrapped(one_line(each))))))
+        self._tell("\n".join((*lines, *(line for each in notes for line in wrapped(one_line(each))))))
 
-    def _notes(self, record: RestartRecord) -> Iterator[str]:
+    def _notes(self, record: RestartRecord, begun: set[str]) -> Iterator[str]:
         cluster = self._restarter.cluster
         if skipped := self._in_state(State.SKIPPED):
             at = max(record.last[name].at for name in skipped)
             yield f"An earlier call has restarted {listing(skipped)} ({at}). Use --no-resume to repeat that."
+        if begun:
+            ran = " and run the command" if self._options.command else ""
+            yield f"An earlier call has stopped {listing(sorted(begun))}{ran}. Use --no-resume to repeat that."
         if unreachable := self._in_state(State.UNREACHABLE):
             yield f"{listing(unreachable)} cannot be restarted from here. {_REACH}."
         if cluster.size == 1:
             yield "Symphony is unavailable while its only node restarts."
-        elif any(node.is_up for node in cluster.nodes) and not any(
-            isinstance(node.jetstream, Seen) for node in cluster.nodes
-        ):
-            yield (
-                "Without the system account, the doctor does not know the meta leader, and has only the leaders' "
-                "reports on replicas. Run `symphony-doctor credentials` once to change this."
-            )
+        elif _is_blind(cluster):
+            yield "Without the system account, the meta leader is unknown, and only leaders report on replicas."
 
     def _refusal(self, objections: Mapping[str, Sequence[Objection]]) -> str:
         """Return the lines on what prevents the plan, and how to go on; empty if at most a loss must be confirmed."""
         given = replace(self._options.consent, losses=frozenset(objections))
         lines: dict[str, None] = {}
         for name, found in objections.items():
-            for each in self._open(given, name, found):
+            left = self._open(given, name, found)
+            # all else follows from a lost quorum
+            for each in [each for each in left if each.ground is Ground.QUORUM] or left:
                 self._nodes[name].state = State.REFUSED
                 if not self._open(replace(given, pauses=True), name, (each,)):
-                    lines["Scale these to 3 replicas (`symphony-doctor fix`), or use --allow-pause."] = None
+                    lines["Scale the streams and consumers above to 3 replicas, or use --allow-pause."] = None
                 elif not self._open(replace(given, unknown=True), name, (each,)):
-                    lines["Or use --allow-unknown: streams may then pause, or lose what is only in memory."] = None
+                    lines[_CREDENTIALS if _is_blind(self._restarter.cluster) else _DIAGNOSE] = None
+                    lines["Or use --allow-unknown: streams may then pause, or lose data in memory."] = None
                 elif each.advice:
                     lines[f"{each.advice}."] = None
-        if not (refused := self._in_state(State.REFUSED)):
-            return ""
-        text = (f"{listing(refused)} must not be restarted now.", *lines)
-        return "".join(f"{line}\n" for each in text for line in wrapped(one_line(each)))
+        refused = self._in_state(State.REFUSED)
+        return "\n".join((f"{listing(refused)} must not be restarted now.", *lines, "")) if refused else ""
 
     def _confirmed(self, objections: Mapping[str, Sequence[Objection]]) -> bool:
         consent = self._options.consent
@@ -238,11 +241,12 @@ class RollingRestart:
                 self._nodes[name].state = State.RESTARTED
 
         restarter.note = note
-        record.begin()
+        record.begin(left)
         try:
             await restarter.in_turn(left, self._options.command, begun=begun)
         except RestartFailed as error:
             self._nodes[restarter.current].state = State.FAILED
+            record.fail(restarter.current, str(error))
             rest = self._in_state(State.PLANNED)
             untouched = f"Not restarted: {listing(rest)}. " if rest else ""
             return self._result(FAILED, f"{error}\n{untouched}Run the same command again to continue.")
@@ -312,6 +316,12 @@ def _commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bo
     if command and not has_begun:
         return *shell.control_commands(Operation.STOP), shell.filled(command), *shell.control_commands(Operation.START)
     return shell.control_commands(operation_for(node))
+
+
+def _is_blind(cluster: Cluster) -> bool:
+    """Tell whether servers are up, and the access does not show their streams."""
+    up = [node for node in cluster.nodes if node.is_up]
+    return bool(up) and not any(isinstance(node.jetstream, Seen) for node in up)
 
 
 def _is_up(cluster: Cluster, name: str) -> bool:

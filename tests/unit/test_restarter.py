@@ -120,7 +120,7 @@ def record(folder: Path, command: str = "up", *, later: float = 0.0, **changes: 
 
 def test_only_the_same_recent_and_unfinished_restart_is_continued(tmp_path: Path) -> None:
     first = record(tmp_path, "TOKEN=hunter2 up")
-    first.begin()
+    first.begin(NODES)
     first.note("node2", "done")
     assert "hunter2" not in first.journal.path.read_text()
     assert record(tmp_path, "TOKEN=hunter2 up").last["node2"].phase == "done"
@@ -130,6 +130,16 @@ def test_only_the_same_recent_and_unfinished_restart_is_continued(tmp_path: Path
     for name in NODES:
         first.note(name, "done")
     assert record(tmp_path, "TOKEN=hunter2 up").last == {}
+
+
+def test_a_restart_is_finished_when_another_one_has_started_its_last_node(tmp_path: Path) -> None:
+    failed = record(tmp_path)
+    for name, phase in zip(NODES, ("done", "done", "starting"), strict=True):
+        failed.note(name, phase)
+    failed.fail("node3", "it is down")
+    assert (record(tmp_path).last["node3"].phase, record(tmp_path).last["node3"].words) == ("starting", "it is down")
+    record(tmp_path, "").note("node3", "done")
+    assert record(tmp_path).last == {}
 
 
 def test_the_name_of_a_node_stays_one_word_of_the_command(tmp_path: Path) -> None:
