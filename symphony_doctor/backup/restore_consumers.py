@@ -1,0 +1,150 @@
+"""The durable consumers of a restored stream: those that its archive lacks, and those that are ahead of it.
+
+An archive from before NATS 2.15 has only the consumers on the disk of the stream's leader. Their state is read after
+the messages, so a consumer can have delivered sequences that the restored stream will give to new messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+from nats.aio.client import Client
+
+from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
+from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
+from symphony_doctor.safety.ledger import ConsumerCopy, Position
+
+_NO_CONSUMER: Final = 10014
+_ASSIGNED: Final = 20.0
+"""Seconds in which a cluster assigns the consumers of an archive. It confirms the restore before that."""
+
+_MOST_SKIPPED: Final = 200_000
+"""Messages that are acknowledged one by one to reach a position."""
+
+_BATCH: Final = 256
+_ANSWER: Final = 30.0
+_POLL: Final = 0.05
+_START: Final = Position(0, 0)
+
+
+async def restore_consumers(
+    client: Client, saved: SavedStream, *, in_archive: int, last: int
+) -> tuple[list[ConsumerCopy], list[str]]:
+    """Give a closed stream all saved consumers. Return what the ledger must find, and sentences on any change.
+
+    ``in_archive`` is the number of consumers that the server has restored. Raises ``RequestFailed``.
+    """
+    if not saved.consumers:
+        return [], []
+    until = time.monotonic() + _ASSIGNED
+    while len(names := await _names(client, saved.name)) < in_archive and time.monotonic() < until:
+        if names >= {each.name for each in saved.consumers}:
+            break
+        await asyncio.sleep(_POLL)
+    expected, notes = [], []
+    for consumer in saved.consumers:
+        subject, floor = f"{saved.name}.{consumer.name}", min(consumer.acknowledged, last)
+        info = await _info(client, subject) if consumer.name in names else None
+        if info is not None and (saved.method == "definition" or info["delivered"]["stream_seq"] <= last):
+            # the archive of a cluster has only the acknowledgement floor from NATS 2.15 on
+            position = Position(floor, consumer.deliveries) if saved.method == "snapshot" else _START
+            expected.append(ConsumerCopy(consumer.name, consumer.config, "", position, position, "", ()))
+            continue
+        if info is not None:
+            floor = min(info["ack_floor"]["stream_seq"], last)
+            await ask_jetstream(client, f"CONSUMER.DELETE.{subject}", {})
+        config = await _create_at(
+            client, saved, consumer, consumer.acknowledged if saved.method == "definition" else floor
+        )
+        expected.append(ConsumerCopy(consumer.name, config, "", _START, _START, "", ()))
+        if config != consumer.config:
+            notes.append(f"consumer {consumer.name} keeps its position through opt_start_seq {config['opt_start_seq']}")
+    return expected, notes
+
+
+async def _names(client: Client, stream: str) -> set[str]:
+    names: set[str] = set()
+    while True:
+        page = await ask_jetstream(client, f"CONSUMER.NAMES.{stream}", {"offset": len(names)})
+        count = len(names)
+        names.update(page.get("consumers") or ())
+        if len(names) == count or len(names) >= page.get("total", 0):
+            return names
+
+
+async def _info(client: Client, subject: str) -> dict[str, Any] | None:
+    """Return CONSUMER.INFO from the leader; ``None`` if the consumer does not exist."""
+    until = time.monotonic() + _ANSWER
+    while True:
+        try:
+            info = await ask_jetstream(client, f"CONSUMER.INFO.{subject}", {})
+        except RequestFailed as error:
+            if error.code != _NO_CONSUMER or time.monotonic() > until - _ANSWER + _ASSIGNED:
+                if error.code == _NO_CONSUMER:
+                    return None
+                raise
+        else:
+            # until the election, the response has the configuration and no state
+            if "cluster" not in info or (info["cluster"] or {}).get("leader"):
+                return info
+            if time.monotonic() > until:
+                raise RequestFailed(f"consumer {subject} has no leader")
+        await asyncio.sleep(_POLL)
+
+
+async def _create(client: Client, stream: str, name: str, config: Mapping[str, Any]) -> dict[str, Any]:
+    return await ask_jetstream(client, f"CONSUMER.CREATE.{stream}.{name}", {"stream_name": stream, "config": config})
+
+
+async def _create_at(client: Client, saved: SavedStream, consumer: SavedConsumer, floor: int) -> dict[str, Any]:
+    """Create a consumer that continues after ``floor``, and return its configuration.
+
+    Clients that declare their consumer are refused if its deliver policy has changed. So that is the last resort.
+    """
+    config, stream, name = consumer.config, saved.name, consumer.name
+    from_start = config.get("deliver_policy", "all") == "all"
+    # a work queue has no acknowledged message, and allows no other policy
+    if saved.config.get("retention") == "workqueue" or (from_start and floor < max(1, saved.first_seq)):
+        await _create(client, stream, name, config)
+        return config
+    later = {key: value for key, value in config.items() if key != "opt_start_time"}
+    later |= {"deliver_policy": "by_start_sequence", "opt_start_seq": floor + 1}
+    ahead = (await _create(client, stream, name, later))["num_pending"]
+    can_pull = not any(config.get(key) for key in ("deliver_subject", "priority_groups", "pause_until"))
+    is_plain = from_start and can_pull and config.get("replay_policy") != "original" and saved.method != "definition"
+    # without the consumer, an interest stream would drop its messages
+    if not is_plain or saved.config.get("retention") == "interest" or floor - saved.first_seq > _MOST_SKIPPED:
+        return later
+    await ask_jetstream(client, f"CONSUMER.DELETE.{stream}.{name}", {})
+    count = (await _create(client, stream, name, config))["num_pending"] - ahead
+    await _acknowledge(client, f"{stream}.{name}", config, count)
+    return config
+
+
+async def _acknowledge(client: Client, subject: str, config: Mapping[str, Any], count: int) -> None:
+    """Fetch and acknowledge the next messages of a pull consumer."""
+    most = min(each for each in (_BATCH, config.get("max_batch", 0), config.get("max_ack_pending", 0)) if each > 0)
+    inbox = client.new_inbox()
+    messages = await client.subscribe(inbox)
+    try:
+        while count > 0:
+            batch = min(count, most)
+            body = json.dumps({"batch": batch, "no_wait": True}).encode()
+            await client.publish(f"$JS.API.CONSUMER.MSG.NEXT.{subject}", body, reply=inbox)
+            for number in range(batch):
+                message = await messages.next_msg(timeout=_ANSWER)
+                if not message.reply:
+                    raise RequestFailed(f"cannot move consumer {subject} to its position")
+                if config.get("ack_policy") == "none":
+                    continue
+                if number < batch - 1:
+                    await client.publish(message.reply)
+                else:
+                    await client.request(message.reply, timeout=_ANSWER)
+            count -= batch
+    finally:
+        await messages.unsubscribe()

@@ -1,0 +1,73 @@
+"""The entries of restores in the journal, by which a second call knows what the first one has done."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Mapping
+from itertools import count
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.backup.restore_origins import Key
+from symphony_doctor.remedies import journal as journals
+from symphony_doctor.remedies.journal import Entry, Journal
+
+RESTORE: Final = "backup.restore"
+STREAM: Final = "backup.restore-stream"
+ACCOUNT: Final = "backup.restore-account"
+REPLACED: Final = "backup.save-replaced"
+NODE: Final = "backup.restore-node"
+
+
+class History(Struct, frozen=True):
+    """Earlier restores of one backup.
+
+    ``streams`` has the server's time at which each stream was complete. ``unfinished`` are those of calls that were
+    interrupted or failed.
+    """
+
+    streams: Mapping[Key, str] = {}
+    unfinished: frozenset[Key] = frozenset()
+    accounts: frozenset[str] = frozenset()
+
+    @classmethod
+    def read(cls, entries: Iterable[Entry], backup: str) -> History:
+        """Collect what the entries of a journal report as done."""
+        streams: dict[Key, str] = {}
+        unfinished: set[Key] = set()
+        accounts: set[str] = set()
+        for entry in entries:
+            values = entry.parameters
+            if values.get("backup") != backup or entry.phase != journals.DONE:
+                continue
+            if entry.action == STREAM:
+                key = values["account"], values["stream"]
+                streams[key] = values["complete"]
+                unfinished.add(key)
+            elif entry.action == ACCOUNT:
+                accounts.add(values["account"])
+            elif entry.action == RESTORE:
+                unfinished.clear()
+        return cls(streams, frozenset(unfinished), frozenset(accounts))
+
+
+class Recorder:
+    """Writer of the entries of one call."""
+
+    def __init__(self, journal: Journal, backup: str, cluster: str) -> None:
+        self.journal = journal
+        self.plan = secrets.token_hex(3)
+        self._backup = backup
+        self._cluster = cluster
+        self._numbers = count(1)
+
+    def entry(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> Entry:
+        """Return the entry of the next step. All entries of the whole restore have one step."""
+        step = f"{self.plan}-{0 if action == RESTORE else next(self._numbers)}"
+        parameters = {"backup": self._backup, **values}
+        return Entry(journals.now(), step, phase, action, title, "", "", parameters, words=words, cluster=self._cluster)
+
+    def write(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> None:
+        """Append one entry. Raises ``JournalError``."""
+        self.journal.append(self.entry(action, title, phase=phase, words=words, **values))

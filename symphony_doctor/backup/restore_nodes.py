@@ -1,0 +1,124 @@
+"""The configuration of a node from a backup: its identity, nats.config, includes, TLS files and the system account."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Mapping, Sequence
+from enum import StrEnum
+from pathlib import PurePosixPath
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.formats.backup_manifest import BadBackupError, SavedNode
+from symphony_doctor.formats.nats.jwt import JwtError, decode
+from symphony_doctor.formats.nats.jwt_change import issued_at
+from symphony_doctor.remedies.node_shell import NodeShell
+from symphony_doctor.sources.backups import Backup
+
+OUTSIDE: Final = "restored-outside"
+"""The folder for files that were not in the node's directory. The backup never chooses a path outside the target."""
+
+_MAKE_DIRECTORIES: Final = (
+    'set -e; umask 077; mkdir -p -- "$1"; cd -- "$1"; shift; o=$(stat -c %u:%g .); '
+    'for d; do [ -e "./$d" ] || { mkdir -- "./$d"; chown "$o" "./$d" || :; }; done'
+)
+"""Creates directories for the owner of the node's directory, which is the user of the service."""
+
+
+class State(StrEnum):
+    """What the target has at the path of a file."""
+
+    ABSENT = "absent"
+    SAME = "same"
+    NEWER = "newer"
+    DIFFERENT = "different"
+
+
+class FileStep(Struct, frozen=True):
+    """A file to restore. ``path`` is relative to the target, and ``origin`` was its path on the node."""
+
+    path: str
+    origin: str
+    state: State
+    content: bytes
+
+    @property
+    def is_outside(self) -> bool:
+        """Tell whether the operator has to copy the file to its origin."""
+        return self.path.startswith(f"{OUTSIDE}/")
+
+    @property
+    def changes(self) -> bool:
+        """Tell whether the file is written."""
+        return self.state in {State.ABSENT, State.DIFFERENT}
+
+    def __repr__(self) -> str:
+        """Return a representation without secrets."""
+        return f"FileStep({self.path!r})"
+
+
+def saved_node(backup: Backup, name: str) -> SavedNode:
+    """Return a node whose files are in the backup. Raises ``UsageError`` or ``InputError``."""
+    nodes = backup.manifest.nodes
+    node = next((each for each in nodes if each.name == name), None)
+    if node is None:
+        raise UsageError(
+            f"the backup has no node {name}. Its nodes: {', '.join(each.name for each in nodes) or 'none'}"
+        )
+    if not node.files:
+        others = ", ".join(each.name for each in nodes if each.files)
+        advice = f". Restore {others}, then add {name} with `symphony-doctor join`" if others else ""
+        raise InputError(f"the backup has no files of {name}{advice}")
+    return node
+
+
+def target_path(node: SavedNode, origin: str) -> str:
+    """Return the path of a file relative to the target directory. It has no ``..``, whatever the manifest says."""
+    if "\0" in origin + node.directory:
+        raise BadBackupError(f"the backup has an invalid path for {node.name}")
+    directory = PurePosixPath(posixpath.normpath(posixpath.join("/", node.directory)))
+    path = PurePosixPath(posixpath.normpath(posixpath.join(directory, origin)))
+    if path != directory and path.is_relative_to(directory):
+        return str(path.relative_to(directory))
+    return posixpath.join(OUTSIDE, *path.parts[1:])
+
+
+async def plan_files(backup: Backup, node: SavedNode, secrets: Mapping[str, bytes], shell: NodeShell) -> list[FileStep]:
+    """Compare the saved files of a node with the target. Raises ``NodeFailed``."""
+    steps = {}
+    for file in node.files:
+        path, content = target_path(node, file.origin), secrets[file.member]
+        if file.role in {"nats.config", "symphony.config"} and path.startswith(f"{OUTSIDE}/"):
+            path = file.role  # a container has them from a mount
+        steps[path] = FileStep(path, file.origin, _state(await shell.read(shell.path(path)), content), content)
+    # nats.config preloads the first JWT of the system account, which lacks the signing keys of later credentials
+    system = next((each for each in backup.manifest.accounts if each.id == backup.manifest.system_account), None)
+    if system is not None and system.jwt is not None and node.resolver_directory:
+        origin, content = f"{node.resolver_directory}/{system.id}.jwt", backup.read(system.jwt).strip()
+        held = await shell.read(shell.path(path := target_path(node, origin)))
+        state = _state(held, content)
+        steps[path] = FileStep(path, origin, State.NEWER if held and _is_newer(held, content) else state, content)
+    return list(steps.values())
+
+
+def _state(held: bytes | None, content: bytes) -> State:
+    return State.ABSENT if held is None else State.SAME if held == content else State.DIFFERENT
+
+
+def _is_newer(held: bytes, saved: bytes) -> bool:
+    try:
+        return issued_at(decode(held)) > issued_at(decode(saved))
+    except JwtError:
+        return False
+
+
+async def write_files(steps: Sequence[FileStep], shell: NodeShell, suffix: str) -> None:
+    """Write the files that are absent or different. A replaced file is kept with the suffix. Raises ``NodeFailed``."""
+    wanted = [each for each in steps if each.changes]
+    folders = sorted({str(parent) for each in wanted for parent in PurePosixPath(each.path).parents} - {"."})
+    await shell.run(_MAKE_DIRECTORIES, shell.directory, *folders, what=f"create {shell.directory}")
+    for each in wanted:
+        path = shell.path(each.path)
+        await shell.write(path, each.content, path + suffix)

@@ -1,0 +1,423 @@
+"""The plan of a restore: what happens to each account and each stream. No input or output."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from datetime import datetime
+from enum import StrEnum
+from typing import Any, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.backup.restore_closing import is_replacing, restoring
+from symphony_doctor.backup.restore_history import History
+from symphony_doctor.backup.restore_origins import Key, OriginIndex
+from symphony_doctor.backup.restore_room import fit_streams
+from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
+from symphony_doctor.formats.nats.jwt import Jwt, untimely
+from symphony_doctor.formats.nats.jwt_change import issued_at
+from symphony_doctor.model.accounts import Account
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.keys import newest_token, operator_keys, system_account, trusted_signers
+from symphony_doctor.model.policy import SYSTEM_BUCKETS
+from symphony_doctor.remedies.jetstream_requests import StreamRecord
+from symphony_doctor.safety.room import Room
+from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.sources.node.tokens import token_of
+
+NEW_ARCHIVES: Final = (2, 15)
+"""The first server version that reads stream.arc.s2, and that notices a recreated source."""
+
+
+class Action(StrEnum):
+    """What happens to an account or a stream."""
+
+    RESTORE = "restore"
+    REPLACE_EMPTY = "replace-empty"
+    REPLACE = "replace"
+    KEEP = "keep"
+    UNCONFIRMED = "unconfirmed"
+    REFUSE = "refuse"
+
+    @property
+    def changes(self) -> bool:
+        """Tell whether the action changes the cluster."""
+        return self in {Action.RESTORE, Action.REPLACE_EMPTY, Action.REPLACE}
+
+
+class Selection(Struct, frozen=True):
+    """The options of a restore. No ``accounts`` or ``streams`` means all."""
+
+    accounts: tuple[str, ...] = ()
+    streams: tuple[str, ...] = ()
+    confirmed: frozenset[str] = frozenset()
+    deleted_accounts: bool = False
+
+
+class AccountStep(Struct, frozen=True):
+    """The decision for the JWT of an account."""
+
+    key: str
+    action: Action
+    reason: str = ""
+    jwt: Jwt | None = None
+
+
+class StreamStep(Struct, frozen=True):
+    """The decision for a stream. ``word`` confirms the replacement of the ``existing`` one."""
+
+    saved: SavedStream
+    action: Action
+    existing: StreamRecord | None = None
+    reason: str = ""
+    replicas: int = 0
+    word: str = ""
+
+
+class Follower(Struct, frozen=True):
+    """An existing stream with a source that is restored. NATS 2.15 would copy that source's messages again."""
+
+    stream: StreamRecord
+    origins: tuple[StreamStep, ...]
+
+
+class RestorePlan(Struct, frozen=True):
+    """All decisions. ``names`` has a unique name for each account, and ``notes`` are sentences for the operator."""
+
+    backup: str
+    names: Mapping[str, str]
+    accounts: tuple[AccountStep, ...]
+    streams: tuple[StreamStep, ...]
+    followers: tuple[Follower, ...]
+    notes: tuple[str, ...]
+    version: tuple[int, ...]
+
+    @property
+    def changes(self) -> bool:
+        """Tell whether there is anything to do."""
+        return any(each.action.changes for each in self.accounts) or any(
+            each.action.changes or (each.existing and is_replacing(each.existing.config)) for each in self.streams
+        )
+
+    @property
+    def is_complete(self) -> bool:
+        """Tell whether the plan leaves out nothing that was asked for."""
+        actions = {*(each.action for each in self.accounts), *(each.action for each in self.streams)}
+        return not actions & {Action.UNCONFIRMED, Action.REFUSE}
+
+    def label(self, key: Key) -> str:
+        """Return ``ACCOUNT/STREAM``."""
+        return f"{self.names.get(key[0], key[0])}/{key[1]}"
+
+
+class Situation(Struct, frozen=True):
+    """The evidence for a plan.
+
+    ``cluster`` is as observed, and ``streams`` are those that its servers report. ``jwts`` are those of the backup.
+    ``deleted`` are the accounts that a resolver's directory records as deleted. ``obstacle`` returns why the doctor
+    cannot log in to an account of a cluster.
+    """
+
+    manifest: Manifest
+    jwts: Mapping[str, Jwt]
+    cluster: Cluster
+    streams: Mapping[Key, StreamRecord]
+    history: History
+    deleted: frozenset[str]
+    obstacle: Callable[[str, Cluster], str]
+
+
+def backup_id(manifest: Manifest) -> str:
+    """Return the name of a backup in the journal and in marks. It stays the same if the folder is renamed."""
+    return manifest.started_at.isoformat()
+
+
+def account_names(manifest: Manifest) -> dict[str, str]:
+    """Return the name of each account; its public key if the name is missing or not unique."""
+    counts = Counter(each.name for each in manifest.accounts)
+    return {each.id: each.name if each.name and counts[each.name] == 1 else each.id for each in manifest.accounts}
+
+
+def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[SavedStream]]:
+    """Return the selected accounts and streams. Raises ``UsageError`` for a name that is unknown or ambiguous."""
+    keys = []
+    for name in selection.accounts:
+        found = [each.id for each in manifest.accounts if each.id == name] or [
+            each.id for each in manifest.accounts if each.name == name
+        ]
+        if len(found) != 1:
+            what = f"{len(found)} accounts named {name}. Use the public key" if found else f"no account {name}"
+            raise UsageError(f"--account: the backup has {what}. `symphony-doctor backup inspect` lists its accounts")
+        keys += found
+    chosen = dict.fromkeys(keys or (each.id for each in manifest.accounts))
+    streams = [each for each in manifest.streams if each.account in chosen]
+    if not selection.streams:
+        return list(chosen), streams
+    for name in selection.streams:
+        count = sum(each.name == name for each in streams)
+        if not count:
+            raise UsageError(f"--stream: the backup has no stream {name}" + (" in that account" if keys else ""))
+        if count > 1 and not keys:
+            raise UsageError(f"--stream: {count} accounts have a stream {name}. Select one with --account")
+    streams = [each for each in streams if each.name in selection.streams]
+    return list(dict.fromkeys(each.account for each in streams)), streams
+
+
+def require_same_installation(manifest: Manifest, cluster: Cluster) -> None:
+    """Raise ``InputError`` unless the cluster is known to have the identity of the backup."""
+    operators, system = operator_keys(cluster), system_account(cluster)
+    if not operators or system is None:
+        raise InputError("cannot read the operator of the cluster. Use --node DIR, or --creds of the system account")
+    if not operators & set(manifest.operators) or system != manifest.system_account:
+        raise InputError(
+            "the backup is from another Symphony installation: the cluster has a different operator or system account. "
+            "Nothing was changed. To give new nodes its identity, run `symphony-doctor backup restore-node`"
+        )
+
+
+def is_empty(config: Mapping[str, Any], messages: int, last: int) -> bool:
+    """Tell whether a stream has nothing to lose. A drained queue is not empty: its jobs would be done again."""
+    return not messages and (not last or config.get("retention", "limits") == "limits")
+
+
+def needs_new_server(saved: SavedStream, version: tuple[int, ...]) -> bool:
+    """Tell whether a server of this version is too old for the archive of a stream."""
+    is_new = saved.method == "snapshot" and saved.archive is not None and saved.archive.path.endswith(".arc.s2")
+    return is_new and version < NEW_ARCHIVES
+
+
+def with_pushed(cluster: Cluster, steps: Collection[AccountStep]) -> Cluster:
+    """Return the cluster as it is after the JWTs were pushed."""
+    accounts = {each.key: each for each in cluster.accounts}
+    for step in steps:
+        if (
+            step.jwt is not None
+            and step.action is not Action.REFUSE
+            and (step.action.changes or step.key not in accounts)
+        ):
+            accounts[step.key] = Account(step.key, step.jwt.name, token_of(step.jwt), "backup")
+    return replace(cluster, accounts=tuple(accounts[key] for key in sorted(accounts)))
+
+
+def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
+    """Decide on each selected account and stream. Raises ``UsageError``."""
+    manifest, cluster = situation.manifest, situation.cluster
+    keys, chosen = select(manifest, selection)
+    names = account_names(manifest)
+    versions = [version_numbers(node.version.value) for node in cluster.nodes if isinstance(node.version, Seen)]
+    version = min(versions, default=())
+    is_in_use = _is_in_use(situation)
+    accounts = [_account_step(situation, selection, key, is_in_use=is_in_use) for key in keys]
+    future = with_pushed(cluster, accounts)
+    index = OriginIndex({each.key: each.config for each in manifest.streams})
+    # Symphony's own state gets its room first
+    chosen.sort(key=lambda each: (each.name not in SYSTEM_BUCKETS or bool(each.config.get("mirror")), each.key))
+    steps = {each.key: _stream_step(situation, selection, each) for each in chosen}
+    steps = _confirmed(steps, names, selection.confirmed, situation.history)
+    for key in {*_stale_mirrors(situation, index, steps)} & steps.keys():
+        reason = "It has messages that its restored origin lacks, and would skip new ones"
+        steps[key] = replace(steps[key], action=Action.UNCONFIRMED, reason=reason)
+    steps = _confirmed(steps, names, selection.confirmed, situation.history)
+    steps = _possible(situation, accounts, future, steps, version)
+    followers = tuple(_followers(situation, index, steps))
+    plan = RestorePlan(backup_id(manifest), names, tuple(accounts), tuple(steps.values()), (), (), version)
+    notes = _notes(situation, index, plan, followers)
+    return replace(plan, followers=followers if max(versions, default=()) >= NEW_ARCHIVES else (), notes=tuple(notes))
+
+
+def _seconds_between(earlier: str, later: str) -> float | None:
+    try:
+        return (datetime.fromisoformat(later) - datetime.fromisoformat(earlier)).total_seconds()
+    except (ValueError, TypeError):
+        return None
+
+
+def is_original(saved: SavedStream, existing: StreamRecord) -> bool:
+    """Tell whether a stream is the one that was saved, and not a later one of its name."""
+    # the times of a server and of the meta group differ slightly
+    seconds = _seconds_between(saved.created, existing.created)
+    return seconds is not None and abs(seconds) <= 1
+
+
+def _is_restored(history: History, existing: StreamRecord) -> bool:
+    """Tell whether an earlier call has restored this stream, and nobody has created it again since."""
+    seconds = _seconds_between(existing.created, history.streams.get(existing.key, ""))
+    return seconds is not None and seconds >= 0
+
+
+def _is_in_use(situation: Situation) -> bool:
+    """Tell whether the cluster is the one that was saved. An account that it lacks was then deleted."""
+    return any(
+        (existing := situation.streams.get(each.key)) is not None
+        and is_original(each, existing)
+        and not restoring(existing.config)
+        and each.key not in situation.history.streams
+        for each in situation.manifest.streams
+    )
+
+
+def _account_step(situation: Situation, selection: Selection, key: str, *, is_in_use: bool) -> AccountStep:
+    cluster, jwt, history = situation.cluster, situation.jwts.get(key), situation.history
+    held = newest_token(key, cluster)
+    is_listed = any(
+        isinstance(each.resolver_accounts, Seen) and key in each.resolver_accounts.value for each in cluster.nodes
+    )
+    if held is not None and (jwt is None or (held.issued_at or 0) >= issued_at(jwt)):
+        return AccountStep(key, Action.KEEP)
+    if jwt is None:
+        return AccountStep(key, Action.REFUSE, "The backup does not contain its JWT")
+    if not jwt.signature_valid or jwt.subject != key or jwt.issuer not in trusted_signers(cluster):
+        reason = "The cluster's operator has not signed the saved JWT"
+        return AccountStep(key, Action.KEEP if held else Action.REFUSE, reason)
+    if held is not None:
+        if key == system_account(cluster) and not set(held.signing_keys) <= set(jwt.signing_keys):
+            return AccountStep(key, Action.KEEP, "The saved JWT lacks a signing key that is in use")
+        return AccountStep(key, Action.REPLACE, "", jwt)
+    was_pushed = key in history.accounts and any(_is_restored(history, each) for each in situation.streams.values())
+    is_deleted = not is_listed and (key in situation.deleted or is_in_use or was_pushed)
+    # a remedy names an account only to identify a stream
+    is_wanted = selection.deleted_accounts or (selection.accounts and not selection.streams)
+    if is_deleted and not is_wanted:
+        reason = "It was deleted after the backup. To restore it, use --deleted-accounts"
+        return AccountStep(key, Action.UNCONFIRMED, reason)
+    return AccountStep(key, Action.RESTORE, "It was deleted after the backup" if is_deleted else "", jwt)
+
+
+def _stream_step(situation: Situation, selection: Selection, saved: SavedStream) -> StreamStep:
+    existing = situation.streams.get(saved.key)
+    if existing is None:
+        return StreamStep(saved, Action.RESTORE)
+    if restoring(existing.config):
+        return StreamStep(saved, Action.RESTORE, existing)
+    is_whole = saved.method == "definition" or existing.last >= saved.last_seq
+    # a copy that has no leader, or that differs from its leader, can have messages that the leader lacks
+    is_known = existing.leader in existing.copies and max(existing.copies.values()) <= existing.last
+    has_nothing = is_known and is_empty(existing.config, existing.messages, existing.last)
+    was_emptied = bool(selection.streams and has_nothing and saved.messages)
+    if _is_restored(situation.history, existing) and is_whole:
+        if saved.key in situation.history.unfinished or not was_emptied:
+            return StreamStep(saved, Action.KEEP, existing, "It was restored earlier")
+    elif saved.method == "definition" or (is_original(saved, existing) and is_whole and not selection.streams):
+        return StreamStep(saved, Action.KEEP, existing)
+    if has_nothing:
+        return StreamStep(saved, Action.REPLACE_EMPTY, existing)
+    reason = (
+        f"It has {existing.messages:,} messages up to sequence {existing.last:,}; "
+        f"the backup has {saved.messages:,} up to {saved.last_seq:,}"
+    )
+    return StreamStep(saved, Action.UNCONFIRMED, existing, reason)
+
+
+def _confirmed(
+    steps: Mapping[Key, StreamStep], names: Mapping[str, str], confirmed: Collection[str], history: History
+) -> dict[Key, StreamStep]:
+    """Give each existing stream the word that confirms its replacement, and apply the confirmations."""
+
+    def is_view(step: StreamStep) -> bool:
+        config = step.existing.config if step.existing else {}
+        return bool(config.get("mirror")) and config.get("storage") == "memory"
+
+    # a name alone must not confirm the loss of another tenant's stream; mirrors in memory go with their origin
+    counts = Counter(key[1] for key, each in steps.items() if each.existing and not is_view(each))
+    found = dict(steps)
+    for (account, name), step in steps.items():
+        if step.existing is None or step.action is Action.RESTORE:
+            continue
+        word = name if counts[name] <= 1 else f"{names[account]}/{name}"
+        is_confirmed = any(each in confirmed for each in (word, f"{names[account]}/{name}", f"{account}/{name}"))
+        is_done = step.action is Action.KEEP and (account, name) in history.unfinished
+        is_done = is_done and _is_restored(history, step.existing)
+        action = Action.REPLACE if is_confirmed and not is_done else step.action
+        found[account, name] = replace(step, action=action, word=word)
+    return found
+
+
+def _stale_mirrors(situation: Situation, index: OriginIndex, steps: Mapping[Key, StreamStep]) -> Iterator[Key]:
+    """Yield the mirrors that stay, and whose sequences will not be those of their restored origin."""
+    for key, mirror in situation.streams.items():
+        if not mirror.is_mirror or not mirror.last or (key in steps and steps[key].action is not Action.KEEP):
+            continue
+        for origin in _restored_origins(index, steps, mirror):
+            other = origin.existing
+            is_other = (
+                other is not None
+                and other.last
+                and not restoring(other.config)
+                and not is_original(origin.saved, other)
+            )
+            if mirror.last > origin.saved.last_seq or is_other:
+                yield key
+
+
+def _restored_origins(index: OriginIndex, steps: Mapping[Key, StreamStep], stream: StreamRecord) -> list[StreamStep]:
+    keys = index.origins(stream.account, stream.config)
+    return [steps[key] for key in keys if key in steps and steps[key].action.changes]
+
+
+def _followers(situation: Situation, index: OriginIndex, steps: Mapping[Key, StreamStep]) -> Iterator[Follower]:
+    for key, stream in situation.streams.items():
+        stays = key not in steps or not steps[key].action.changes
+        if stays and stream.last and not stream.is_mirror and (origins := _restored_origins(index, steps, stream)):
+            yield Follower(stream, tuple(origins))
+
+
+def _possible(
+    situation: Situation,
+    accounts: Sequence[AccountStep],
+    future: Cluster,
+    steps: Mapping[Key, StreamStep],
+    version: tuple[int, ...],
+) -> dict[Key, StreamStep]:
+    """Refuse the streams that cannot be restored, and give the others their replicas."""
+    obstacles = {}
+    for account in accounts:
+        token = newest_token(account.key, future)
+        if account.action in {Action.REFUSE, Action.UNCONFIRMED} or token is None:
+            obstacles[account.key] = "Its account is not restored"
+        elif untimely(token.expires_at, token.not_before, future.observed_at):
+            obstacles[account.key] = "The JWT of its account has expired. Push a new one"
+        else:
+            obstacles[account.key] = situation.obstacle(account.key, future)
+    found = dict(steps)
+    for key, step in steps.items():
+        reason = obstacles[key[0]]
+        if needs_new_server(step.saved, version):
+            reason = "It was saved by NATS 2.15 or later, and older servers cannot read it. Upgrade the nodes"
+        if reason and step.action is not Action.KEEP:
+            found[key] = replace(step, action=Action.REFUSE, reason=reason)
+    wanted = [each.saved for each in found.values() if each.action.changes]
+    for key, fit in fit_streams(Room.of_cluster(future), wanted).items():
+        action = found[key].action if fit.replicas else Action.REFUSE
+        found[key] = replace(found[key], action=action, replicas=fit.replicas, reason=fit.reason)
+    return found
+
+
+def _notes(situation: Situation, index: OriginIndex, plan: RestorePlan, followers: Sequence[Follower]) -> Iterator[str]:
+    steps = {each.saved.key: each for each in plan.streams}
+    if not situation.manifest.is_whole:
+        yield "The backup is incomplete. `symphony-doctor backup inspect` lists what it lacks."
+    for key in dict.fromkeys(_stale_mirrors(situation, index, steps)):
+        yield (
+            f"Mirror {plan.label(key)} has messages that its restored origin lacks, and will skip new ones. "
+            "Copy what you need, then restore the mirror too."
+        )
+    for follower in followers:
+        label, origins = plan.label(follower.stream.key), ", ".join(each.saved.name for each in follower.origins)
+        if plan.version >= NEW_ARCHIVES:
+            yield f"Stream {label} gets opt_start_seq for {origins}, so that it does not copy messages twice."
+        else:
+            yield f"Stream {label} skips new messages of {origins} up to the sequence that it has copied already."
+    for step in plan.streams:
+        saved = step.saved
+        if step.action.changes and saved.method != "definition" and saved.config.get("mirror"):
+            origins_ = [steps[key] for key in index.origins(saved.account, saved.config) if key in steps]
+            if any(each.action.changes and each.saved.last_seq < saved.last_seq for each in origins_):
+                yield f"Mirror {plan.label(saved.key)} was saved ahead of its origin, and can skip new messages."
+        if step.action.changes and step.existing is not None:
+            own = {each.name for each in saved.consumers}
+            if lost := [each.name for each in step.existing.consumers if each.is_durable and each.name not in own]:
+                yield f"Stream {plan.label(saved.key)} loses consumers that are not in the backup: {', '.join(lost)}."

@@ -1,0 +1,173 @@
+"""Removal of the stream that is in the way of a restore: closed, examined, saved, and only then deleted."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import os
+import time
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.structs import replace
+from nats.aio.client import Client
+
+from symphony_doctor.backup.restore_closing import for_replacement, is_replacing, reopened, restoring
+from symphony_doctor.backup.restore_plan import Action, StreamStep, is_empty
+from symphony_doctor.backup.stream_copy import save_stream
+from symphony_doctor.errors import DoctorError
+from symphony_doctor.formats.backup_manifest import (
+    CHECKSUM,
+    MANIFEST,
+    Manifest,
+    SavedFile,
+    SavedStream,
+    checksum_of,
+    write_manifest,
+)
+from symphony_doctor.remedies.files import synchronise, write_all, writing
+from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
+from symphony_doctor.sources.backups import reason_of
+
+Info = dict[str, Any]
+
+NOT_FOUND: Final = 10059
+_IN_FLIGHT: Final = 0.25
+"""Seconds without a new message after which a closed stream has stored all that it accepted."""
+
+_ELECTION: Final = 30.0
+
+
+class NotConfirmed(DoctorError):  # noqa: N818 - named by what it is
+    """A stream has messages, and the operator has not confirmed its replacement."""
+
+    exit_code = 1
+
+
+async def stream_info(client: Client, name: str) -> Info | None:
+    """Return STREAM.INFO from the leader; ``None`` if the stream does not exist. Raises ``RequestFailed``."""
+    until = time.monotonic() + _ELECTION
+    while True:
+        try:
+            info = await ask_jetstream(client, f"STREAM.INFO.{name}", {})
+        except RequestFailed as error:
+            if error.code != NOT_FOUND:
+                raise
+            return None
+        if "cluster" not in info or info["cluster"].get("leader"):
+            return info
+        if time.monotonic() > until:
+            raise RequestFailed(f"stream {name} has no leader")
+        await asyncio.sleep(_IN_FLIGHT)
+
+
+async def delete(client: Client, name: str) -> None:
+    """Delete a stream, if it exists. Raises ``RequestFailed``."""
+    try:
+        await ask_jetstream(client, f"STREAM.DELETE.{name}", {})
+    except RequestFailed as error:
+        if error.code != NOT_FOUND:
+            raise
+
+
+async def reopen(client: Client, name: str) -> None:
+    """Give a stream that was closed for its replacement its subjects back. Raises ``RequestFailed``."""
+    info = await stream_info(client, name)
+    if info is not None and is_replacing(info["config"]):
+        await ask_jetstream(client, f"STREAM.UPDATE.{name}", reopened(info["config"]))
+
+
+async def make_way(client: Client, step: StreamStep, save: Callable[[], Awaitable[int]]) -> None:
+    """Delete the stream that has the name of the saved one, if that is allowed now. ``save`` returns its last sequence.
+
+    Raises ``NotConfirmed`` or ``RequestFailed``. The stream then accepts messages as before.
+    """
+    name = step.saved.name
+    info = await stream_info(client, name)
+    if info is None:
+        return
+    if restoring(info["config"]):
+        await delete(client, name)
+        return
+    config = reopened(info["config"])
+    # what a stream without subjects has got since the plan is from its origins
+    may_fill = step.action is Action.REPLACE or (step.action is Action.REPLACE_EMPTY and not config.get("subjects"))
+    try:
+        if may_fill or _is_empty(info):
+            info = await _close(client, info)
+        if not (may_fill or _is_empty(info)):
+            raise NotConfirmed(
+                f"a client has written to it since the plan. It has {info['state']['messages']:,} messages"
+            )
+        if info["state"]["last_seq"] or info["state"].get("consumer_count"):
+            last = await save()
+            now = await stream_info(client, name)
+            # a client that declares its stream gives it its subjects back
+            if now is not None and config.get("subjects") and not config.get("sealed") and _has_grown(now, last):
+                raise RequestFailed("a client has opened the existing stream again. Stop that client")
+    except (DoctorError, asyncio.CancelledError):
+        await reopen(client, name)
+        raise
+    await delete(client, name)
+
+
+def _is_empty(info: Info) -> bool:
+    return is_empty(info["config"], info["state"]["messages"], info["state"]["last_seq"])
+
+
+def _has_grown(info: Info, last: int) -> bool:
+    return not is_replacing(info["config"]) or (info["state"]["last_seq"] > last and not info["config"].get("sources"))
+
+
+async def _close(client: Client, info: Info) -> Info:
+    """Take a stream's subjects away, and return its state after the last accepted message."""
+    name, closed = info["config"]["name"], for_replacement(info["config"])
+    if not is_replacing(closed):
+        return info
+    info = await ask_jetstream(client, f"STREAM.UPDATE.{name}", closed)
+    while True:
+        await asyncio.sleep(_IN_FLIGHT)
+        last, now = info["state"]["last_seq"], await stream_info(client, name)
+        if now is None or not is_replacing(now["config"]):
+            raise RequestFailed("a client has changed the existing stream. Stop that client")
+        info = now
+        if info["state"]["last_seq"] == last or closed.get("sources"):
+            return info
+
+
+async def save_replaced(client: Client, origin: Manifest, saved: SavedStream, folder: Path) -> SavedStream:
+    """Save a closed stream as a backup of its own, with the configuration that it had. Raises ``RequestFailed``."""
+    began = datetime.now(UTC)
+    try:
+        copy = await save_stream(client, saved.account, saved.name, folder, "stream")
+        copy = replace(copy, config=reopened(copy.config))
+        await asyncio.to_thread(_sync, folder, copy)
+        if copy.meta is not None:
+            head = json.loads((folder / copy.meta.path).read_bytes())
+            content = json.dumps({**head, "config": copy.config}, indent=2).encode()
+            _write(folder / copy.meta.path, content)
+            copy = replace(copy, meta=SavedFile(copy.meta.path, len(content), hashlib.sha256(content).hexdigest()))
+        accounts = tuple(replace(each, jwt=None) for each in origin.accounts if each.id == saved.account)
+        manifest = replace(origin, started_at=began, finished_at=datetime.now(UTC), accounts=accounts, streams=(copy,))
+        content = write_manifest(replace(manifest, identity=None, missing=(), warnings=(), nodes=()))
+        _write(folder / CHECKSUM, checksum_of(content))
+        _write(folder / MANIFEST, content)
+    except OSError as error:
+        raise RequestFailed(f"cannot save the existing stream to {folder}: {reason_of(error)}") from None
+    return copy
+
+
+def _sync(folder: Path, copy: SavedStream) -> None:
+    for each in copy.files:
+        with (folder / each.path).open("rb") as file:
+            os.fsync(file.fileno())
+    for each in (folder.parent, folder.parent.parent):
+        synchronise(each)
+
+
+def _write(path: Path, content: bytes) -> None:
+    with writing(path) as handle:
+        write_all(handle, content)

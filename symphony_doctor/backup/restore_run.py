@@ -1,0 +1,315 @@
+"""Execution of a restore plan: account JWTs first, then origins before the streams that follow them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from itertools import count
+from typing import Final, TypeVar
+
+import nats.errors
+from msgspec import Struct, field
+from nats.aio.client import Client
+
+from symphony_doctor.backup import restore_history
+from symphony_doctor.backup.restore_closing import is_replacing
+from symphony_doctor.backup.restore_history import Recorder
+from symphony_doctor.backup.restore_origins import Key, OriginIndex, in_waves
+from symphony_doctor.backup.restore_plan import (
+    NEW_ARCHIVES,
+    AccountStep,
+    Action,
+    Follower,
+    RestorePlan,
+    StreamStep,
+    is_original,
+)
+from symphony_doctor.backup.restore_replacing import NotConfirmed, make_way, reopen, save_replaced
+from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
+from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
+from symphony_doctor.errors import DoctorError, JournalError
+from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
+from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.remedies import journal as journals
+from symphony_doctor.remedies.connection import Connection
+from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
+from symphony_doctor.remedies.ledger import Ledger, Servers
+from symphony_doctor.remedies.resolvers import push, read_copies
+from symphony_doctor.remedies.temporary_keys import AccountClients
+from symphony_doctor.safety.ledger import Kind, Record, settings_changed
+from symphony_doctor.sources.backups import Backup
+
+T = TypeVar("T")
+
+FAILURES: Final = (DoctorError, RepairFailed, RepairRefused, RepairUncertain, nats.errors.Error)
+"""What a request raises."""
+
+_ACCOUNTS_AT_ONCE: Final = 16
+_STREAMS_AT_ONCE: Final = 24
+_LARGE: Final = 16 * 1024 * 1024
+_LARGE_AT_ONCE: Final = 2
+"""A leader that is too busy loses its election, and with it the restore."""
+
+_BATCH: Final = 32
+_BATCH_BYTES: Final = 256 * 1024 * 1024
+"""Streams are opened in batches of this size. An interruption costs the batches that are under way."""
+
+_ATTEMPTS: Final = 3
+LOGIN_LASTS: Final = 7 * 24 * 3600.0
+"""Seconds: a server closes the connection of a user that expires."""
+
+_ANSWER: Final = 10.0
+
+
+class Result(Struct):
+    """What a restore has done. ``restored`` has the messages of each stream, ``failed`` the reasons by name."""
+
+    accounts: list[str] = []
+    restored: dict[Key, int] = {}
+    failed: dict[str, str] = {}
+    copies: dict[Key, list[str]] = {}
+    """the folders with the streams that were replaced"""
+    notes: list[str] = []
+
+
+class Restore(Struct):
+    """One execution of a plan. ``cluster`` has the accounts of the plan. ``advance`` gets bytes and streams."""
+
+    backup: Backup
+    plan: RestorePlan
+    cluster: Cluster
+    clients: AccountClients
+    system: Client
+    recorder: Recorder
+    advance: Callable[[int, int], None]
+    result: Result = field(default_factory=Result)
+    _last: dict[Key, int] = {}
+    _copies: Iterator[int] = field(default_factory=lambda: count(1))
+    _streams: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_STREAMS_AT_ONCE))
+    _large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_LARGE_AT_ONCE))
+    _index: OriginIndex = field(default_factory=lambda: OriginIndex({}))
+
+    async def carry_out(self) -> Result:
+        """Restore all that the plan allows. A failure costs only the account or the stream that it concerns."""
+        plan = self.plan
+        self._index = OriginIndex({each.key: each.config for each in self.backup.manifest.streams})
+        title = f"Restore the backup {self.backup.folder.name}"
+        self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
+        await _each(self._push, [each for each in plan.accounts if each.action.changes])
+        held_back: set[Key] = set()
+        for follower in plan.followers:
+            held_back |= await self._prepare(follower)
+        by_account: dict[str, list[StreamStep]] = {}
+        for step in plan.streams:
+            is_closed = step.existing is not None and is_replacing(step.existing.config)
+            if (step.action.changes or is_closed) and step.saved.key not in held_back:
+                by_account.setdefault(step.saved.account, []).append(step)
+
+        def exporters(account: str) -> Iterator[str]:
+            return (key[0] for each in by_account[account] for key in self._index.origins(account, each.saved.config))
+
+        for wave in in_waves(by_account, exporters):
+            await _each(self._account, [by_account[each] for each in wave])
+        phase = journals.FAILED if self.result.failed else journals.DONE
+        self.recorder.write(restore_history.RESTORE, title, phase=phase)
+        return self.result
+
+    @property
+    def _servers(self) -> int:
+        return sum(node.is_up for node in self.cluster.nodes)
+
+    def _fail(self, name: str, error: BaseException | str) -> None:
+        if isinstance(error, JournalError):
+            raise error
+        self.result.failed[name] = str(error) or "no response"
+
+    async def _push(self, step: AccountStep) -> None:
+        """Push a saved JWT, unless a resolver has got a newer one since the plan."""
+        jwt, name = step.jwt, self.plan.names[step.key]
+        if jwt is None:
+            return
+        try:
+            copies = await read_copies(self.system, step.key)
+            if copies.responded < max(self._servers, copies.servers):
+                raise JwtChangeError("not every server reported its JWT")  # noqa: TRY301 - as the failures below
+            if any(issued_at(each) >= issued_at(jwt) and each.text != jwt.text for each in copies.jwts()):
+                return
+            if why := await push(self.system, jwt, copies.servers):
+                raise JwtChangeError(why)  # noqa: TRY301
+        except (JwtChangeError, *FAILURES) as error:
+            self._fail(name, f"cannot push its JWT: {error}")
+        else:
+            self.recorder.write(restore_history.ACCOUNT, f"Push the JWT of account {name}", account=step.key)
+            self.result.accounts.append(step.key)
+
+    @asynccontextmanager
+    async def _client(self, account: str) -> AsyncIterator[Client]:
+        async with self.clients.log_in(Access(account, SUBJECTS)) as login, self.clients.connect(login) as client:
+            yield client
+
+    async def _prepare(self, follower: Follower) -> set[Key]:
+        """Give an existing stream start sequences for its restored sources. Return these sources on failure."""
+        stream, steps = follower.stream, {each.saved.key: each for each in follower.origins}
+        try:
+            async with self._client(stream.account) as client:
+                config = (await ask_jetstream(client, f"STREAM.INFO.{stream.name}", {}))["config"]
+                sources = config.get("sources") or ()
+                starts = {}
+                for at, copied in enumerate(await last_copied(client, stream.name, sources)):
+                    for key in steps.keys() & self._index.find(stream.account, sources[at]):
+                        saved, existing = steps[key].saved, steps[key].existing
+                        # the sequences of a stream that was created again say nothing about the saved one
+                        is_other = existing is not None and existing.last and not is_original(saved, existing)
+                        starts[at] = 1 + (min(copied, saved.last_seq) if copied and not is_other else saved.last_seq)
+                await ask_jetstream(client, f"STREAM.UPDATE.{stream.name}", with_starts(config, starts))
+        except FAILURES as error:
+            for key in steps:
+                self._fail(self.plan.label(key), f"{self.plan.label(stream.key)} would copy it twice: {error}")
+            return set(steps)
+        return set()
+
+    async def _account(self, steps: Sequence[StreamStep]) -> None:
+        account = steps[0].saved.account
+        wanted = {each.saved.key: each for each in steps if each.action.changes}
+        try:
+            async with self._client(account) as client:
+                for step in steps:
+                    if not step.action.changes:
+                        await reopen(client, step.saved.name)
+                for wave in in_waves(wanted, lambda key: self._index.origins(account, wanted[key].saved.config)):
+                    for batch in _batches(wanted[key] for key in wave):
+                        await self._batch(client, batch)
+        except FAILURES as error:
+            left = [self.plan.label(key) for key in wanted if key not in self.result.restored]
+            for name in left or [self.plan.names[account]]:
+                self._fail(name, self.result.failed.get(name) or error)
+
+    async def _batch(self, client: Client, steps: Sequence[StreamStep]) -> None:
+        """Restore streams, compare every replica, and open them. A closed stream that differs is restored again."""
+        account, result = steps[0].saved.account, self.result
+        ledger = Ledger(Connection(client, _ANSWER), Servers(Connection(self.system, _ANSWER, _ANSWER), self._servers))
+        left = {each.saved.name: each for each in steps}
+        for _ in range(_ATTEMPTS):
+            if not left or not client.is_connected:
+                return
+            loaded = [
+                each for each in await asyncio.gather(*(self._load(client, left, name) for name in [*left])) if each
+            ]
+            if not loaded:
+                continue
+            differences = await ledger.compare(Record(account, tuple(each.expected for each in loaded)), {})
+            for each in differences:
+                if each.stream:
+                    self._fail(self.plan.label((account, each.stream)), each.text)
+                elif (
+                    each.kind is Kind.FULL
+                    and (note := f"Account {self.plan.names[account]}: {each.text}.") not in result.notes
+                ):
+                    result.notes.append(note)
+            whole = [each for each in loaded if all(other.stream != each.saved.name for other in differences)]
+            self.recorder.journal.append(*map(self._entry, whole))
+            await asyncio.gather(*(self._open(client, each) for each in whole))
+            for done in whole:
+                del left[done.saved.name]
+
+    def _entry(self, loaded: Loaded) -> journals.Entry:
+        account, name = loaded.saved.key
+        title, words = f"Restore stream {self.plan.label((account, name))}", f"{loaded.messages:,} messages"
+        return self.recorder.entry(
+            restore_history.STREAM, title, words=words, account=account, stream=name, complete=loaded.at
+        )
+
+    async def _load(self, client: Client, left: dict[str, StreamStep], name: str) -> Loaded | None:
+        """Restore one stream, closed. After a failure that would repeat, remove it from ``left``."""
+        step, label = left[name], self.plan.label(left[name].saved.key)
+
+        async def save() -> int:
+            folder = self.recorder.journal.directory / "replaced" / f"{self.recorder.plan}-{next(self._copies)}"
+            copy = await save_replaced(client, self.backup.manifest, step.saved, folder)
+            self.recorder.write(restore_history.REPLACED, f"Save the existing stream {label}", words=f"in {folder}")
+            self.result.copies.setdefault(step.saved.key, []).append(str(folder))
+            return copy.last_seq
+
+        loader = Loader(client, self.backup, self.plan.version, lambda size: self.advance(size, 0))
+        try:
+            async with self._large if step.saved.bytes > _LARGE else self._streams:
+                # the server checks the limits before the name, and would count the existing stream too
+                if step.existing is not None or label in self.result.failed:
+                    await make_way(client, step, save)
+                return await loader.load(step.saved, step.replicas, lambda: make_way(client, step, save))
+        except NotConfirmed as error:
+            self._fail(label, error)
+            del left[name]
+        except FAILURES as error:
+            self._fail(label, error)
+        return None
+
+    async def _open(self, client: Client, loaded: Loaded) -> None:
+        saved, label = loaded.saved, self.plan.label(loaded.saved.key)
+        notes = list(loaded.notes)
+        try:
+            starts = await self._starts(client, loaded)
+            config = with_starts(loaded.config, starts)
+            opened = await ask_jetstream(client, f"STREAM.UPDATE.{saved.name}", config)
+        except FAILURES as error:
+            self._fail(label, f"it is restored, but accepts no messages: {error}")
+            return
+        if changed := settings_changed(config, opened["config"]):
+            notes.append(f"the server has changed its settings {', '.join(changed)}")
+        self.result.failed.pop(label, None)
+        self.result.restored[saved.key], self._last[saved.key] = loaded.messages, loaded.last
+        self.advance(0, 1)
+        if starts:
+            kept = [loaded.config["sources"][at]["name"] for at in starts]
+            with suppress(RequestFailed):
+                kept = await release_starts(client, loaded.config, starts)
+            notes += [f"source {each} has opt_start_seq, so that no message is copied twice" for each in kept]
+        self.result.notes += [f"Stream {label}: {each}." for each in notes]
+
+    async def _starts(self, client: Client, loaded: Loaded) -> dict[int, int]:
+        """Return the start sequences that the sources of a restored stream need, by their position."""
+        saved, sources = loaded.saved, loaded.config.get("sources") or ()
+        if not sources or self.plan.version < NEW_ARCHIVES:
+            return {}
+        # an origin that stays in place of the saved one has other messages at these sequences
+        others = {
+            each.saved.key
+            for each in self.plan.streams
+            if each.action is Action.UNCONFIRMED and each.existing and not is_original(each.saved, each.existing)
+        }
+        starts = {}
+        for at, copied in enumerate(await last_copied(client, saved.name, sources)):
+            origins = self._index.find(saved.account, sources[at])
+            if copied and not sources[at].get("consumer") and not (origins and others.issuperset(origins)):
+                starts[at] = 1 + min(copied, max((self._last.get(key, copied) for key in origins), default=copied))
+        return starts
+
+
+async def _each(work: Callable[[T], Awaitable[None]], items: Iterable[T]) -> None:
+    """Do the work for several accounts at once."""
+    waiting = iter(items)
+
+    async def worker() -> None:
+        for each in waiting:
+            await work(each)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(_ACCOUNTS_AT_ONCE):
+                group.create_task(worker())
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+def _batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
+    batch: list[StreamStep] = []
+    for step in steps:
+        if batch and (
+            len(batch) == _BATCH or step.saved.bytes + sum(each.saved.bytes for each in batch) > _BATCH_BYTES
+        ):
+            yield batch
+            batch = []
+        batch.append(step)
+    yield batch

@@ -1,0 +1,142 @@
+"""The restore of one stream with its consumers, up to the point where it is complete and still closed."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+from nats.aio.client import Client
+
+from symphony_doctor.backup.memory_streams import replay
+from symphony_doctor.backup.restore_closing import Config, for_restore
+from symphony_doctor.backup.restore_consumers import restore_consumers
+from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, backup_id
+from symphony_doctor.backup.restore_replacing import Info, stream_info
+from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
+from symphony_doctor.remedies.scaling import is_settled
+from symphony_doctor.remedies.stream_backup import send_archive, start_restore
+from symphony_doctor.safety.ledger import StreamCopy
+from symphony_doctor.sources.backups import Backup, reason_of
+
+SUBJECTS: Final = ("$JS.API.>", "$JS.SNAPSHOT.>", "$JS.ACK.>", "_symphony_doctor.>")
+"""The subjects that a restore publishes to."""
+
+_NAME_IN_USE: Final = frozenset({10058, 10130})
+_ATTEMPTS: Final = 10
+"""A name can be taken by a client, or for 5 s by a restore that the server has not given up yet."""
+
+_SERVED: Final = 30.0
+_SETTLED: Final = 3.0
+"""Seconds to wait for replicas before the ledger takes over, which asks every server and less often."""
+
+_POLL: Final = 0.05
+_PAUSE: Final = 0.25
+_EXPIRING: Final = ("max_age", "allow_msg_ttl", "allow_msg_schedules")
+
+
+class _Head(Struct):
+    state: dict[str, Any]
+
+
+class Loaded(Struct, frozen=True):
+    """A closed stream. ``expected`` is for the ledger, and ``config`` opens the stream. ``at`` is the server's time."""
+
+    saved: SavedStream
+    config: Config
+    expected: StreamCopy
+    messages: int
+    last: int
+    at: str
+    notes: tuple[str, ...]
+
+
+class Loader(Struct, frozen=True):
+    """Restores streams of a backup through a client of their account. ``advance`` gets the bytes that are sent."""
+
+    client: Client
+    backup: Backup
+    version: tuple[int, ...]
+    advance: Callable[[int], None] = lambda _: None
+
+    async def load(self, saved: SavedStream, replicas: int, make_way: Callable[[], Awaitable[None]]) -> Loaded:
+        """Restore a stream, closed. ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``."""
+        config = {**saved.config, "num_replicas": replicas}
+        closed = for_restore(config, backup_id(self.backup.manifest))
+        state = (await self._upload_when_free(saved, closed, make_way))["state"]
+        if difference := next(_differences(saved, state), ""):
+            raise RequestFailed(difference)
+        info = await self._settled(saved.name, replicas)
+        last = max(state["last_seq"], info["state"]["last_seq"])
+        consumers, notes = await restore_consumers(
+            self.client, saved, in_archive=state.get("consumer_count", 0), last=last
+        )
+        counts = dict.fromkeys(state, 0) if saved.method == "definition" else state
+        # the server has added its defaults to the configuration
+        stored = {**info["config"], "num_replicas": replicas}
+        messages, first = counts["messages"], counts["first_seq"]
+        expected = StreamCopy(saved.name, stored, "", messages, first, counts["last_seq"], "", (), {}, tuple(consumers))
+        return Loaded(saved, config, expected, state["messages"], last, info.get("ts") or info["created"], tuple(notes))
+
+    async def _upload_when_free(
+        self, saved: SavedStream, config: Config, make_way: Callable[[], Awaitable[None]]
+    ) -> Info:
+        attempts = 0
+        while True:
+            try:
+                return await self._upload(saved, config)
+            except RequestFailed as error:
+                attempts += 1
+                if error.code not in _NAME_IN_USE or attempts == _ATTEMPTS:
+                    raise
+            await make_way()
+            await asyncio.sleep(_PAUSE * (attempts - 1))
+
+    async def _upload(self, saved: SavedStream, config: Config) -> Info:
+        """Create the stream with its messages, and return its STREAM.INFO."""
+        if saved.archive is None or saved.meta is None:
+            return await ask_jetstream(self.client, f"STREAM.CREATE.{saved.name}", config)
+        try:
+            with self.backup.open(saved.archive) as file:
+                if saved.method == "messages" and self.version < NEW_ARCHIVES:
+                    await replay(self.client, config, file)
+                    self.advance(saved.archive.size)
+                    return await self._settled(saved.name, 0)
+                head = msgspec.json.decode(self.backup.read(saved.meta), type=_Head)
+                target = await start_restore(self.client, {"config": config, "state": head.state})
+                return await send_archive(self.client, saved.name, target, file, self.advance)
+        except OSError as error:
+            raise RequestFailed(f"cannot read {self.backup.folder / saved.archive.path}: {reason_of(error)}") from None
+        except msgspec.DecodeError:
+            raise RequestFailed(f"{self.backup.folder / saved.meta.path} is not valid") from None
+
+    async def _settled(self, name: str, replicas: int) -> Info:
+        """Return STREAM.INFO when the stream has these replicas, or after a short time."""
+        began = time.monotonic()
+        while True:
+            # the leader confirms a restore just before it serves the stream
+            info, seconds = await stream_info(self.client, name), time.monotonic() - began
+            if info is not None and (not replicas or is_settled(info, replicas) or seconds > _SETTLED):
+                return info
+            if seconds > _SERVED:
+                raise RequestFailed("the server has removed the stream after its restore")
+            await asyncio.sleep(_POLL)
+
+
+def _differences(saved: SavedStream, state: Mapping[str, Any]) -> Iterator[str]:
+    """Compare the result of a restore with the manifest."""
+    if saved.method == "definition":
+        return
+    messages, last = state["messages"], state["last_seq"]
+    can_shrink = not saved.fingerprint or any(saved.config.get(key) for key in _EXPIRING)
+    # the archive of a queue can have acknowledgements that its counts do not reflect yet
+    can_shrink = can_shrink or saved.config.get("retention", "limits") != "limits"
+    if last < saved.last_seq or (last == saved.last_seq and messages != saved.messages and not can_shrink):
+        yield (
+            f"the archive has {messages:,} messages up to sequence {last:,}; "
+            f"the manifest lists {saved.messages:,} up to {saved.last_seq:,}"
+        )

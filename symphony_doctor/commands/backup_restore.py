@@ -1,0 +1,174 @@
+"""``symphony-doctor backup restore`` and ``backup restore-node``."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from symphony_doctor.cli.option_groups import GroupedCommand
+from symphony_doctor.cli.repair_options import read_repair_options
+from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.commands import run as diagnosis
+from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.errors import UsageError
+
+if TYPE_CHECKING:
+    from symphony_doctor.remedies.journal import Journal
+    from symphony_doctor.workflows.restore import Dialogue
+
+_UNUSED: Final[dict[str, Any]] = {"offline": False, "debug_pods": None}
+
+_DRY_RUN = click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
+_YES = click.option("--yes", is_flag=True, help="Apply the plan without confirmation. It confirms no loss of data.")
+_JOURNAL = click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
+_JSON = click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
+
+
+@click.command("restore", cls=GroupedCommand)
+@click.argument("directory", metavar="[DIR]", type=UserPath(), required=False)
+@click.option(
+    "--account", "accounts", multiple=True, metavar="NAME", help="Only this account, by name or key (repeatable)."
+)
+@click.option("--stream", "streams", multiple=True, metavar="NAME", help="Only this stream (repeatable).")
+@click.option("--deleted-accounts", is_flag=True, help="Also restore accounts that were deleted after the backup.")
+@_DRY_RUN
+@_YES
+@click.option("--yes-destructive", multiple=True, metavar="NAME", help="Save and replace the existing stream NAME.")
+@_JOURNAL
+@click.option(
+    "--repair-creds",
+    multiple=True,
+    metavar="FILE",
+    type=UserPath(),
+    help="Credentials file of an account (repeatable).",
+)
+@click.option(
+    "--temporary-keys",
+    is_flag=True,
+    help="For accounts without credentials, use a temporary signing key. Needs an operator seed in symphony.config.",
+)
+@_JSON
+def restore(
+    directory: Path | None,
+    accounts: tuple[str, ...],
+    streams: tuple[str, ...],
+    deleted_accounts: bool,
+    is_json: bool,
+    **options: Any,  # noqa: ANN401 - as click hands them over
+) -> int:
+    """Restore accounts, streams and consumers into a running cluster.
+
+    DIR is one backup, or a directory of backups, whose newest is used. The default is `backups` of the inventory. An
+    existing stream is replaced only if it is empty, or confirmed by name and saved first. An interrupted restore
+    continues with the same command. On new hosts, run `backup restore-node` first.
+
+    \b
+    Examples:
+      symphony-doctor backup restore /var/backups/symphony --temporary-keys
+      symphony-doctor backup restore --account alice --stream ORDERS --dry-run
+    """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.backup.restore_plan import Selection
+    from symphony_doctor.sources.backups import open_backup
+    from symphony_doctor.workflows import restore as workflow
+    from symphony_doctor.workflows.repair import with_absolute_paths
+
+    evidence = {name: options.pop(name) for name in {*EVIDENCE} - {*_UNUSED}}
+    request = with_absolute_paths(request_of(**evidence, **_UNUSED, load_balancers=(), logs=(), bundles=()))
+    if (directory := directory or request.backups) is None:
+        raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
+    repair_options = read_repair_options(**options, lost=())
+    selection = Selection(accounts, streams, repair_options.confirmed, deleted_accounts)
+    journal, dialogue = _output(repair_options.journal, is_json=is_json)
+    backup = open_backup(directory)
+    return run_interruptible(workflow.restore(backup, selection, request, repair_options, journal, dialogue))
+
+
+restore.params += (each for each in diagnosis.command.params if each.name in {*EVIDENCE} - {*_UNUSED})
+
+
+@click.command("restore-node")
+@click.argument("directory", metavar="DIR", type=UserPath())
+@click.argument("node", metavar="NODE")
+@click.argument("target", metavar="TARGET")
+@click.option("--key", metavar="FILE", type=UserPath(), help="Private key of age or SSH that decrypts the identity.")
+@click.option("--passphrase-file", metavar="FILE", type=UserPath(), help="File with the passphrase.  [default: ask]")
+@click.option("--sudo", is_flag=True, help="Use sudo on the host of an ssh:// target. It must not ask for a password.")
+@_DRY_RUN
+@_YES
+@click.option("--yes-destructive", multiple=True, metavar="NODE", help="Replace files that differ, and keep copies.")
+@_JOURNAL
+@_JSON
+def restore_node(
+    directory: Path,
+    node: str,
+    target: str,
+    key: Path | None,
+    passphrase_file: Path | None,
+    sudo: bool,
+    is_json: bool,
+    **options: Any,  # noqa: ANN401 - as click hands them over
+) -> int:
+    """Restore the identity and the configuration of NODE to the Symphony directory TARGET.
+
+    TARGET is on this host, or ssh://[USER@]HOST[:PORT]/DIR. No file outside it is written, and no service is started.
+    Use this when all nodes are lost. To replace one node of a running cluster, use `join`.
+
+    \b
+    Examples:
+      symphony-doctor backup restore-node /mnt/backups node1 /opt/symphony
+      symphony-doctor backup restore-node /mnt/backups node2 ssh://node2/opt/symphony --key age.key
+    """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.remedies.node_shell import shell_of
+    from symphony_doctor.sources.backups import open_backup
+    from symphony_doctor.sources.node.directory import NodeDirectory
+    from symphony_doctor.sources.remote.host import is_remote, parse
+    from symphony_doctor.workflows import restore as workflow
+
+    backup = open_backup(directory)
+    try:
+        host, path = parse(target, sudo=sudo) if is_remote(target) else (None, Path(target).absolute())
+    except ValueError as error:
+        raise UsageError(f"TARGET: {error}") from None
+    shell = shell_of(node, NodeDirectory(path, node, host=host), os.environ, "")
+    repair_options = read_repair_options(**options, repair_creds=(), lost=())
+    journal, dialogue = _output(repair_options.journal, is_json=is_json)
+    identity = backup.manifest.identity
+
+    def secret() -> str:
+        return _secret(key, passphrase_file, needs_key=bool(identity and identity.recipients))
+
+    return run_interruptible(workflow.restore_node(backup, secret, shell, repair_options, journal, dialogue))
+
+
+def _secret(key: Path | None, passphrase_file: Path | None, *, needs_key: bool) -> str:
+    """Return the private key or the passphrase that the identity needs."""
+    import sys
+
+    from symphony_doctor.console.output import os_error_message
+
+    path, option = (key, "--key") if needs_key else (passphrase_file, "--passphrase-file")
+    if path is None:
+        if needs_key or not sys.stdin.isatty():
+            raise UsageError(
+                f"the identity is encrypted with a {'key' if needs_key else 'passphrase'}. Use {option} FILE"
+            )
+        return str(click.prompt("Passphrase", hide_input=True, err=True))
+    try:
+        return path.read_text(encoding="utf-8", errors="replace").rstrip("\r\n") + ("\n" if needs_key else "")
+    except OSError as error:
+        raise UsageError(f"{option}: cannot read {path}: {os_error_message(error)}") from None
+
+
+def _output(directory: Path | None, *, is_json: bool) -> tuple[Journal, Dialogue]:
+    from symphony_doctor.remedies.journal import default_directory
+    from symphony_doctor.workflows.diagnose import new_secrets
+    from symphony_doctor.workflows.repair import open_journal, print_to_stderr
+    from symphony_doctor.workflows.restore import Dialogue
+
+    known = new_secrets()
+    journal = open_journal((directory or default_directory(os.environ)).absolute(), known)
+    return journal, Dialogue(known, click.echo, print_to_stderr, is_json)

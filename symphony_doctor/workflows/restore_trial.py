@@ -1,0 +1,203 @@
+"""``backup verify --restore-test``: a real restore of every stream into temporary servers on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import nats.errors
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+from nats.aio.client import Client
+
+from symphony_doctor.backup.restore_origins import Key
+from symphony_doctor.backup.restore_plan import account_names, needs_new_server
+from symphony_doctor.backup.restore_replacing import delete
+from symphony_doctor.backup.restore_room import consumer_replicas
+from symphony_doctor.backup.restore_run import FAILURES
+from symphony_doctor.backup.restore_stream import Loader
+from symphony_doctor.errors import InputError
+from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.lab import control, processes
+from symphony_doctor.lab.errors import LabError
+from symphony_doctor.lab.ports import HOST, Reservation
+from symphony_doctor.lab.server import find_server
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import plural
+from symphony_doctor.remedies.connection import Connection
+from symphony_doctor.remedies.jetstream_requests import ask_jetstream
+from symphony_doctor.remedies.ledger import Ledger
+from symphony_doctor.reports._words import one_line
+from symphony_doctor.safety.ledger import Kind, Record
+from symphony_doctor.sources.backups import Backup
+
+_STARTS: Final = 120.0
+_ANSWER: Final = 10.0
+_MOST_SERVERS: Final = 5
+_AT_ONCE: Final = 8
+_SMALL: Final = 16 * 1024 * 1024
+_UNLIMITED: Final = 2**60
+
+
+class Trial(Struct, frozen=True):
+    """The result of a restore test. ``failed`` has the reason for each stream that differs from the manifest."""
+
+    server_version: str
+    streams: int
+    messages: int
+    consumers: int
+    failed: dict[Key, str]
+
+    def lines(self, backup: Backup) -> Iterator[str]:
+        """Yield the result as text. The verdict comes last."""
+        names = account_names(backup.manifest)
+        yield from (one_line(f"{names[account]}/{name}: {why}") for (account, name), why in sorted(self.failed.items()))
+        if self.failed:
+            yield f"The restore test on NATS {self.server_version} failed for {plural(len(self.failed), 'stream')}."
+        else:
+            yield (
+                f"The restore test on NATS {self.server_version} passed: {plural(self.streams, 'stream')}, "
+                f"{self.messages:,} messages, {plural(self.consumers, 'consumer')}."
+            )
+
+    def document(self) -> dict[str, object]:
+        """Return the result for ``--json``."""
+        failed = [{"account": key[0], "name": key[1], "reason": why} for key, why in sorted(self.failed.items())]
+        return {**asdict(self), "failed": failed}
+
+
+async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _: None) -> Trial:
+    """Restore each archive, compare it with the manifest, and delete it. ``advance`` gets the bytes that are sent.
+
+    Raises ``InputError`` if the test cannot run here.
+    """
+    streams = [each for each in backup.manifest.streams if each.archive is not None]
+    # a consumer can demand replicas, and with them more than one server
+    count = min(_MOST_SERVERS, max((1, *map(consumer_replicas, streams))))
+    failed: dict[Key, str] = {}
+    counts = [0, 0]
+    with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as name:
+        _require_space(Path(name), streams)
+        async with _servers(Path(name), count) as clients:
+            found = clients[0].connected_server_version
+            version = (found.major or 0, found.minor or 0)
+            text = f"{found.major}.{found.minor}.{found.patch}"
+            if any(needs_new_server(each, version) for each in streams):
+                raise InputError(f"the backup needs nats-server 2.15 or later for the restore test; found {text}")
+
+            async def work(client: Client, waiting: list[SavedStream]) -> None:
+                while waiting:
+                    saved = waiting.pop()
+                    try:
+                        messages = await _try(Loader(client, backup, version, advance), saved)
+                    except FAILURES as error:
+                        failed[saved.key] = str(error) or "no response"
+                    else:
+                        counts[0] += messages
+                        counts[1] += len(saved.consumers)
+
+            small = [each for each in streams if each.bytes <= _SMALL]
+            await asyncio.gather(*(work(client, small) for client in clients))
+            await work(clients[0], [each for each in streams if each.bytes > _SMALL])
+    return Trial(text, len(streams) - len(failed), counts[0], counts[1], failed)
+
+
+def _require_space(folder: Path, streams: Sequence[SavedStream]) -> None:
+    largest = max((each.bytes * max(1, consumer_replicas(each)) for each in streams), default=0)
+    if (free := shutil.disk_usage(folder).free) < largest * 1.1:
+        raise InputError(
+            f"the restore test needs {size_words(int(largest * 1.1))} in {folder.parent}, "
+            f"which has {size_words(free)}. Set TMPDIR to another directory"
+        )
+
+
+async def _try(loader: Loader, saved: SavedStream) -> int:
+    """Restore one stream, and return its messages. Raises one of ``FAILURES``."""
+    # the temporary servers have no tags
+    saved = replace(saved, config={key: value for key, value in saved.config.items() if key != "placement"})
+    remove = partial(delete, loader.client, saved.name)
+    try:
+        loaded = await loader.load(saved, max(1, consumer_replicas(saved)), remove)
+        differences = await Ledger(Connection(loader.client, _ANSWER)).compare(Record("", (loaded.expected,)), {})
+        if differences := [each for each in differences if each.kind is not Kind.FULL]:
+            raise InputError(differences[0].text)
+    finally:
+        await remove()
+    return loaded.messages
+
+
+@asynccontextmanager
+async def _servers(root: Path, count: int) -> AsyncIterator[list[Client]]:
+    """Start servers that only this process can log in to. Yield clients, each in an account of its own."""
+    password, started = secrets.token_hex(16), []
+    async with AsyncExitStack() as stack:
+        try:
+            binary = find_server()
+            with Reservation(2 * count) as reservation:
+                ports = reservation.ports
+            for at in range(count):
+                path = root / f"server{at}.conf"
+                path.write_text(json.dumps(_config(root / str(at), at, ports, password), indent=1))
+                command = (str(binary), "-c", str(path))
+                started.append(processes.start(command, directory=root, output=root / "output", detached=False))
+            clients = [Client() for _ in range(_AT_ONCE)]
+            for at, client in enumerate(clients):
+                await control.until(partial(_connect, client, ports[0], f"u{at}", password, started), within=_STARTS)
+                stack.push_async_callback(client.close)
+                await ask_jetstream(client, "INFO", {}, seconds=_STARTS)
+            yield clients
+        except LabError as error:
+            raise InputError(f"cannot start a temporary server for the restore test: {error}") from None
+        finally:
+            await stack.aclose()
+            processes.kill(started)
+
+
+def _config(store: Path, at: int, ports: Sequence[int], password: str) -> dict[str, object]:
+    routes = ports[len(ports) // 2 :]
+    cluster = {
+        "name": "restore-test",
+        "listen": f"{HOST}:{routes[at]}",
+        "authorization": {"user": "route", "password": password},
+        "routes": [f"nats-route://route:{password}@{HOST}:{port}" for port in routes],
+    }
+    return {
+        "server_name": f"restore-test-{at}",
+        "listen": f"{HOST}:{ports[at]}",
+        "max_payload": 64 * 1024 * 1024,
+        "jetstream": {"store_dir": str(store), "max_file": _UNLIMITED, "max_mem": _UNLIMITED},
+        "accounts": {
+            f"A{each}": {"jetstream": True, "users": [{"user": f"u{each}", "password": password}]}
+            for each in range(_AT_ONCE)
+        },
+        **({"cluster": cluster} if len(routes) > 1 else {}),
+    }
+
+
+async def _connect(
+    client: Client, port: int, user: str, password: str, servers: Sequence[processes.Process]
+) -> str | None:
+    """Connect, and return the reason if that is not possible yet. Raises ``LabError`` if a server has ended."""
+
+    async def ignore(_: Exception) -> None:
+        """Leave the error to the request that it concerns."""
+
+    if not all(each.alive for each in servers):
+        raise LabError("nats-server has exited")
+    try:
+        _, writer = await asyncio.open_connection(HOST, port)
+        writer.close()
+        await client.connect(
+            f"nats://{HOST}:{port}", user=user, password=password, allow_reconnect=False, error_cb=ignore
+        )
+    except (OSError, nats.errors.Error) as error:
+        return str(error) or "no response"
+    return None

@@ -1,0 +1,130 @@
+"""The worst day: a backup under load, all nodes destroyed, and a restore onto new ones that is killed at each phase."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.integration.program import PROGRAM
+from tests.integration.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.untidy import audit, clients, commands, data, reading, site, variants
+from tests.untidy.data import Name
+from tests.untidy.record import StreamRecord
+from tests.untidy.site import Site
+
+pytestmark = pytest.mark.cluster
+
+_PHASES = (
+    ("system", "$SYS.REQ.CLAIMS.UPDATE"),
+    ("symphony", "$JS.API.STREAM.RESTORE.*"),
+    ("alice", "$JS.SNAPSHOT.RESTORE.ORDERS.*"),
+    ("alice", "$JS.API.CONSUMER.NAMES.ORDERS"),
+    ("alice", "$JS.API.STREAM.UPDATE.ORDERS"),
+    ("alice", "$JS.API.STREAM.UPDATE.ALL"),
+)
+"""The requests at which a restore is killed: accounts, start, upload, consumers, opening, and the streams that follow."""
+
+
+def _backup(one: Site, *words: str | Path) -> list[str]:
+    return [str(PROGRAM), "backup", *map(str, words), "--journal", str(one.root.parent / "journal"), "--yes"]
+
+
+def _access(one: Site, *nodes: str) -> list[str]:
+    places = [word for each in nodes for word in ("--node", str(one.root / each))]
+    return [*places, "--creds", str(one.lab.system_credentials), "--temporary-keys"]
+
+
+def _rewind(one: Site, before: dict[Name, StreamRecord]) -> None:
+    """Expect what was acknowledged before the backup began. What clients did afterwards may or may not be there."""
+    for name, record in one.records.items():
+        old = before[name]
+        certain = {each.identity for each in old.messages} & {each.identity for each in record.messages}
+        record.uncertain |= {each.identity for each in (*old.messages, *record.messages)} - certain
+        # the backup of a stream can precede a deletion that came after the record
+        record.uncertain |= {
+            (stream.subject_of(number), f"{stream.name}:{number}:".encode())
+            for stream in one.streams
+            if (stream.account, stream.name) == name
+            for number in range(old.published, record.published + 1)
+        }
+        record.messages = [each for each in record.messages if each.identity in certain]
+        for key, consumer in record.consumers.items():
+            done = old.consumers[key].acknowledged
+            # a backup promises the acknowledgement floor
+            floor = next(n for n in range(len(done) + 1) if n + 1 not in done)
+            consumer.acknowledged = set(range(1, floor + 1))
+
+
+async def _replace_nodes(one: Site, backups: Path, passphrase: Path, server: Path) -> None:
+    lab = one.lab
+    await lab.stop()
+    for node in commands.NODES:
+        shutil.rmtree(one.root / node)
+        words = ("restore-node", backups, node, one.root / node, "--passphrase-file", passphrase)
+        assert (await commands.run(_backup(one, *words))).status == 0
+    lab.state.server = str(server)
+    lab.save()
+    for node in commands.NODES:
+        await lab.start_node(node)
+
+
+async def _kill_at(one: Site, command: list[str], account: str, subject: str) -> None:
+    async with one.lab.system_client() if account == "system" else one.lab.client(account) as client:
+        requests = await client.subscribe(subject)
+        await client.flush()
+        killed = await commands.run(command, stop_when=lambda: requests.next_msg(timeout=None))
+    assert killed.status == -signal.SIGKILL, subject
+
+
+async def _accept_noted_starts(one: Site, output: str) -> None:
+    """Expect the start sequences that keep a source from being copied twice; only these may differ."""
+    detail = next(iter((await reading.replicas(one.lab))["alice", "ALL"].values()))
+    for expected, found in zip(one.records["alice", "ALL"].config["sources"], detail["config"]["sources"], strict=True):
+        if "opt_start_seq" in found:
+            assert one.minor_version >= 15, output
+            expected["opt_start_seq"] = found["opt_start_seq"]
+
+
+@pytest.mark.parametrize(
+    ("saved_by", "restored_on", "is_killed"),
+    [
+        pytest.param(NEWEST, NEWEST, False, id=NEWEST),
+        *(
+            pytest.param(one, other, True, id=f"{one}-to-{other}-killed", marks=pytest.mark.thorough)
+            for one, other in ((NEWEST, NEWEST), (MIDDLE, MIDDLE), (OLDEST, OLDEST), (OLDEST, NEWEST))
+        ),
+    ],
+)
+def test_new_nodes_get_all_that_was_acknowledged(
+    tmp_path: Path, saved_by: str, restored_on: str, *, is_killed: bool
+) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, server=old_server) as one:
+            async with clients.busy(one):
+                before = copy.deepcopy(one.records)
+                words = ("save", backups, "--passphrase-file", passphrase, *_access(one, *commands.NODES))
+                assert (await commands.run(_backup(one, *words))).status == 0
+            _rewind(one, before)
+            await _replace_nodes(one, backups, passphrase, new_server)
+
+            restore = _backup(one, "restore", backups, *_access(one, "node1"))
+            for account, subject in _PHASES if is_killed else ():
+                await _kill_at(one, restore, account, subject)
+            done = await commands.run(restore)
+            assert done.status == 0
+
+            await _accept_noted_starts(one, done.output)
+            assert await variants.single_replicas(one) == data.UNFIT
+            again = await commands.run(restore)
+            assert (again.status, again.output.splitlines()[-1]) == (0, "Nothing to restore.")
+            assert await (audit.after_change(one) if is_killed else audit.audit(one)) == []
+
+    backups, passphrase = tmp_path / "backups", tmp_path / "passphrase"
+    passphrase.write_text("correct horse battery staple\n")
+    old_server, new_server = server_of(saved_by), server_of(restored_on)
+    asyncio.run(scenario())
