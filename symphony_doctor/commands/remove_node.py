@@ -34,6 +34,7 @@ from symphony_doctor.sources.request import Request
     shell_complete=complete_nodes,
     help="Confirm the loss of the data that only the node NAME has, which is down.",
 )
+@click.option("--allow-pause", is_flag=True, help="Accept that streams with 1 or 2 replicas pause with their node.")
 @click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
 @click.option(
     "--repair-creds",
@@ -55,6 +56,7 @@ def command(
     dry_run: bool,
     yes: bool,
     yes_destructive: tuple[str, ...],
+    allow_pause: bool,
     journal: Path | None,
     repair_creds: tuple[Path, ...],
     temporary_keys: bool,
@@ -91,7 +93,8 @@ def command(
     def tell(text: str) -> None:
         print_message(text, known, partial(click.echo, err=is_json))
 
-    result = run_interruptible(NodeRemoval(name, setting, options, tell, partial(_agrees, yes=yes)).run())
+    removal = NodeRemoval(name, setting, options, tell, partial(_agrees, yes=yes), allows_pause=allow_pause)
+    result = run_interruptible(removal.run())
     tell(result_text(result))
     if is_json:
         write_clean(f"{json.dumps(result_document(result), indent=2)}\n", known)

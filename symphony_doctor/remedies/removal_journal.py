@@ -56,9 +56,9 @@ class RemovalJournal:
         self.progress = replace(self.progress, **changes)
         self._write(journals.PLANNED, words, msgspec.to_builtins(self.progress))
 
-    def finish(self, words: str, *, has_failed: bool = False) -> None:
+    def finish(self, words: str) -> None:
         """End the removal, so that a later call begins with new records."""
-        self._write(journals.FAILED if has_failed else journals.DONE, words, {})
+        self._write(journals.DONE, words, {})
 
     def keep(self, records: tuple[Record, ...]) -> str:
         """Store records next to the journal, and return the path of their file."""

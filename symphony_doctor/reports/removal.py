@@ -10,6 +10,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import cut_middle, first_few, join_names, plural
@@ -134,11 +135,30 @@ def balancer_advice(cluster: Cluster, node: Node | None, name: str) -> tuple[str
     return found or (f"Remove {name} from the load balancer (UI, WebSocket and client ports) and from DNS.",)
 
 
+def restore_advice(removal: Removal) -> Iterator[str]:
+    """Yield for each account with lost streams a sentence, and in a second line the command that restores them."""
+    lost: dict[str, list[str]] = {}
+    for each in removal.lost:
+        if not each.consumer:
+            lost.setdefault(each.account, []).append(each.stream)
+    for account, names in lost.items():
+        options = (f"--account={account}", *(f"--stream={each}" for each in names))
+        command = shell_line("symphony-doctor", "backup", "restore", "DIR", *options)
+        yield f"Restore {one_line(first_few(names, _NAMED))} from your backup in DIR:\n{command}"
+
+
+def _advice_lines(advice: str) -> Iterator[str]:
+    sentence, _, command = advice.partition("\n")
+    yield _wrapped(sentence, "  - ")
+    if command:
+        yield f"    {one_line(command)}"
+
+
 def result_text(result: Result) -> str:
     """Return the last lines of a call. The verdict is the last one."""
     lines = [_wrapped(each) for each in result.problems]
     if result.advice:
-        lines += ["", "Left for you:", *(_wrapped(each, "  - ") for each in result.advice), ""]
+        lines += ["", "Left for you:", *(line for each in result.advice for line in _advice_lines(each)), ""]
     compared = f" {plural(result.compared, 'stream')} compared: no difference." if result.compared else ""
     verdict = {
         Status.PLANNED: "Nothing was changed.",

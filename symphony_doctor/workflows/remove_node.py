@@ -18,7 +18,7 @@ from nats.aio.client import Client
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation, confirmation, shell_line
+from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.remedies import journal as journals
@@ -32,7 +32,7 @@ from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.retirement import retire
 from symphony_doctor.remedies.step_io import ELECTION, StepIO
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
-from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text
+from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text, restore_advice
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.ledger import Record
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
@@ -77,13 +77,22 @@ class NodeRemoval:
     _book: RemovalJournal
 
     def __init__(
-        self, name: str, setting: RepairSetting, options: RepairOptions, tell: Callable[[str], None], agree: Agree
+        self,
+        name: str,
+        setting: RepairSetting,
+        options: RepairOptions,
+        tell: Callable[[str], None],
+        agree: Agree,
+        *,
+        allows_pause: bool,
     ) -> None:
+        self._consent = Consent(pauses=allows_pause)
         self._name, self._setting, self._options, self._tell, self._agree = name, setting, options, tell, agree
         self._journal = journal_of(options, setting)
         self._addresses: set[str] = set()
         self._advice: list[str] = []
         self._records: tuple[Record, ...] = ()
+        self._is_out = False
         self._accepted: frozenset[OnlyCopy] | None = None
 
     async def run(self) -> Result:
@@ -111,7 +120,7 @@ class NodeRemoval:
             except FAILURES as error:
                 problems = tuple(str(error).splitlines())
         if problems:
-            return Result(self._name, Status.UNFINISHED, removal, problems)
+            return Result(self._name, Status.UNFINISHED, removal, problems, tuple(self._advice) if self._is_out else ())
         compared = sum(len(each.streams) for each in self._records)
         return Result(self._name, Status.REMOVED, removal, advice=tuple(self._advice), compared=compared)
 
@@ -192,8 +201,7 @@ class NodeRemoval:
 
     def _restarter(self) -> Restarter:
         restarter = restarter_of(self._setting, self._options, self._tell)
-        # the plan names the streams that cannot have enough replicas
-        restarter.consent = Consent(pauses=True)
+        restarter.consent = self._consent
         return restarter
 
     @asynccontextmanager
@@ -225,6 +233,11 @@ class NodeRemoval:
         if lacking := [each for each in accounts if not access.can(each, cluster)]:
             more = f" ({plural(len(lacking), 'account')} in all)" if len(lacking) > 1 else ""
             yield f"Cannot change streams{more}: {missing_credentials(lacking[0], cluster)}"
+        few = [each.name for each in removal.streams if each.why_few]
+        if few and not self._consent.pauses and not self._shells.keys().isdisjoint(removal.restarts):
+            yield f"These streams would pause while their node restarts: {first_few(few, 3)}."
+            hint = "" if all(access.can(s.account, cluster) for s in removal.streams) else "--temporary-keys, or "
+            yield f"Use {hint}--allow-pause to accept this."
         gate, node = Gate(cluster, is_preview=True), find_node(cluster, self._name)
         stopped = [*([node.name] if node is not None and removal.is_up else []), *removal.restarts]
         for name in stopped:
@@ -251,7 +264,9 @@ class NodeRemoval:
     async def _carry_out(self) -> tuple[str, ...]:
         """Run the phases that are left. Return what the operator must do before the removal is complete."""
         removal = await self._replan()
-        self._book.update("begun", addresses=removal.addresses)
+        # a node that has run again can have new data
+        is_emptied = self._book.progress.is_emptied and not removal.is_up
+        self._book.update("begun", addresses=removal.addresses, is_emptied=is_emptied)
         if self._keys.left(self._cluster):
             await self._keys.remove_left(self._cluster, self._work(removal).endpoints)
         await self._record(removal)
@@ -270,13 +285,16 @@ class NodeRemoval:
         removal = await self._compare()
         left = [*await self._edit_routes(removal)]
         left += await self._restart_others()
-        if not left:
+        if left:
+            # the operator may take days, and the streams were compared
+            self._book.update("steps are left to the operator", records="")
+        else:
             self._book.finish("removed")
         return tuple(left)
 
     async def _record(self, removal: Removal) -> None:
         """Take the records of the ledger, unless an earlier call has taken them."""
-        self._records = self._book.records()
+        self._records = self._book.records() if self._book.progress.records else ()
         if not self._records:
             self._records = await self._work(removal).record()
             self._book.update("streams recorded", records=self._book.keep(self._records))
@@ -286,7 +304,11 @@ class NodeRemoval:
         self._tell("Compare all replicas ...")
         removal = await self._replan()
         if differences := await self._work(removal).compare(self._records):
-            raise RepairFailed("\n".join((*differences, "Check these streams with `symphony-doctor verify`.")))
+            self._book.update(f"{plural(len(differences), 'difference')}: {differences[0]}", records="")
+            advice = (
+                "Check these streams with `symphony-doctor run` first: a further call compares with their new state."
+            )
+            raise RepairFailed("\n".join((*differences, advice)))
         return removal
 
     async def _empty(self, removal: Removal) -> Removal:
@@ -321,6 +343,7 @@ class NodeRemoval:
         name, node = removal.node, find_node(self._cluster, self._name, self._addresses)
         if (removal.doubts and self._accepted is None) or not {*removal.lost} <= (self._accepted or set()):
             what = first_few([each.words for each in removal.lost], 3) or "some data"
+            self._book.update(f"{name} must start again", is_emptied=False)
             raise RepairRefused(f"Only {name} may have {what}. Start {name} again")
         if removal.is_peer:
             await self._work(removal).protect()
@@ -332,12 +355,8 @@ class NodeRemoval:
             step = meta.removal_step(removal.server, removal.peer, system, len(removal.remaining) + 1)
             async with self._work(removal).system(step.access.publish if step.access else ()) as client:
                 await self._until_removed(step, client)
-        streams = dict.fromkeys(each.stream for each in removal.lost if not each.consumer)
-        self._advice += (
-            f"Stream {each} is empty now. To restore it: "
-            + shell_line("symphony-doctor", "backup", "restore", "DIR", f"--stream={each}")
-            for each in streams
-        )
+        self._is_out = True
+        self._advice += restore_advice(removal)
         await self._leave_out({node.directory} if node is not None else set())
         return await self._replan(lambda found: not found.is_peer)
 
@@ -410,7 +429,14 @@ class NodeRemoval:
         """Restart the nodes that still run with the route. Return a sentence for those that cannot be."""
         removal = await self._replan()
         unedited = {*removal.unread, *(name for name, _ in removal.routes)}
-        names = [each for each in removal.restarts if each in self._shells and each not in unedited]
+        gate = Gate(self._cluster, is_preview=True)
+        losing = {
+            name: f"{name} was not restarted: {each.sentence}. To accept that, use `symphony-doctor restart`."
+            for name in removal.restarts
+            for each in gate.objections((name,))
+            if each.ground is Ground.MEMORY
+        }
+        names = [each for each in removal.restarts if each in self._shells and each not in {*unedited, *losing}]
         if names:
             restarter = self._restarter()
 
@@ -420,6 +446,9 @@ class NodeRemoval:
             restarter.note = note
             await restarter.in_turn(names)
             await self._compare()
-        if others := [each for each in removal.restarts if each not in names]:
-            return [f"Then restart {join_names(others)}, one at a time. With --ssh, the doctor does all this."]
-        return []
+        left = [*losing.values()]
+        if others := [each for each in removal.restarts if each not in {*names, *losing}]:
+            left.append(f"Restart {join_names(others)}, one at a time, after the route is out of nats.config.")
+        if not self._shells.keys() >= {*others}:
+            left.append("The doctor does this if you use --ssh, or run the command on each of these hosts.")
+        return left

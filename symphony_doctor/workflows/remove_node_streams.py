@@ -16,6 +16,7 @@ from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.scaling_mark import without_mark
 from symphony_doctor.remedies import ledger, moving, scaling
 from symphony_doctor.remedies.access import log_in
 from symphony_doctor.remedies.connection import Connection
@@ -36,6 +37,9 @@ _LASTS: Final = 24 * 3600.0
 
 _ALL_STREAMS: Final = 30.0
 """Seconds in which a server must list all streams of an account."""
+
+_SWEEP: Final = 170.0
+"""Seconds for which a replica can keep acknowledged messages: servers remove them every 120 to 150 s."""
 
 _ACCOUNTS_AT_ONCE: Final = 8
 
@@ -130,12 +134,18 @@ class StreamWork(Struct, frozen=True):
         async def one(book: Ledger, plans: Sequence[StreamPlan]) -> list[str]:
             record = by_account[plans[0].account]
             counts = {each.name: each.had for each in plans}
-            expected = (
+            expected = [
                 _expected(each, counts[each.name])
                 for each in record.streams
                 if each.name in counts and not _is_refilled(each, counts[each.name])
+            ]
+            swept = tuple(each for each in expected if without_mark(each.config).get("retention") != "limits")
+            others = tuple(each for each in expected if each not in swept)
+            parts = await asyncio.gather(
+                book.verify(replace(record, streams=others), counts),
+                replace(book, seconds=_SWEEP).verify(replace(record, streams=swept), counts),
             )
-            found = await book.verify(replace(record, streams=tuple(expected)), counts)
+            found = dict.fromkeys(each for part in parts for each in part)
             return [f"account {plans[0].account_name}: {each.text}" for each in found]
 
         streams = (each for each in self.removal.streams if each.account in by_account)

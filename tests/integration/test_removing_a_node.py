@@ -1,4 +1,4 @@
-"""Removing a node as the product's page describes it: what is left behind is found, and goes away as it is told."""
+"""``remove-node``, and what is found after a node was removed without it."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.lab import layout, sample_data
+from symphony_doctor.lab import buckets, layout, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from tests.how_to import Documented, name_directories
+from tests.how_to import Documented
 
-from .conftest import Doctor
+from .conftest import PROGRAM, Doctor
 from .program import doctor as call
 
 pytestmark = pytest.mark.cluster
@@ -30,32 +30,79 @@ def roots(report: dict[str, Any]) -> list[str]:
 needs_nats = pytest.mark.skipif(shutil.which("nats") is None, reason="the nats command line is not installed")
 
 
-@needs_nats
-def test_the_steps_of_the_page_remove_a_node(start: Callable[..., Lab], documented: Documented, tmp_path: Path) -> None:
+def _options(lab: Lab) -> list[str]:
+    service = f"{PROGRAM} lab {{action}} {{directory}} --dir {lab.root}"
+    own = ["--journal", str(lab.root / "journal"), "--timeout=30s", "--json"]
+    return [*Doctor(lab).arguments("both"), "--service", service, *own]
+
+
+async def _single_copy(lab: Lab) -> str:
+    """Create a stream with one replica in memory, and three messages. Return its node."""
+    async with lab.client("symphony") as client:
+        config = {"name": "SINGLE", "subjects": ["single"], "storage": "memory", "num_replicas": 1}
+        await buckets.request(client, "STREAM.CREATE.SINGLE", config, within=90)
+        for _ in range(3):
+            await client.request("single", b"kept", timeout=60)
+        return str((await buckets.request(client, "STREAM.INFO.SINGLE", within=90))["cluster"]["leader"])
+
+
+async def _messages(lab: Lab) -> int:
+    async with lab.client("symphony") as client:
+        return int((await buckets.request(client, "STREAM.INFO.SINGLE", within=90))["state"]["messages"])
+
+
+@pytest.fixture
+def four(start: Callable[..., Lab]) -> Iterator[Lab]:
+    """Four nodes that the doctor may stop and start."""
     lab = start(nodes=4, detached=True, user_accounts=0)
-    folder, as_json = name_directories(lab, tmp_path), ("--timeout=30s", "--format=json")
-    context = {"NATS_URL": lab.urls("node1")[0], "NATS_CREDS": str(lab.system_credentials)}
-    everyone, rest = common.addresses(lab), ("node1", "node2", "node3")
+    yield lab
+    asyncio.run(Lab.open(lab.root).stop())
 
-    def service(action: str, node: str) -> None:
-        stop, begin = (f"symphony-doctor lab {each} {node} --dir {lab.root}" for each in ("stop", "start"))
-        names = {"sudo systemctl stop symphony": stop, "sudo systemctl restart symphony": f"{stop}; {begin}"}
-        documented.run(f"systemctl {action}", folder, names=names)
 
-    try:
-        assert roots(documented.run("--node n4", folder, more=as_json).report) == ["QU003"]
-        service("stop", "node4")
-        asyncio.run(sample_data.wait_settled(lab, rest))  # it can have been the meta leader
-        documented.run("peer-remove", folder, environment=context)
-        for name in rest:
-            listed = [each for each in everyone if each.name != name]
-            common.edit_nats_config(lab, name, layout.routes(listed), layout.routes(listed[:-1]))
-        for name in rest:
-            service("restart", name)
-            assert roots(documented.run("--ignore", folder, more=as_json).report) == []
-        assert roots(documented.run("--wait 2m$", folder, more=as_json).report) == []
-    finally:
-        asyncio.run(Lab.open(lab.root).stop())
+def test_a_node_with_a_single_copy_is_removed(four: Lab, documented: Documented, tmp_path: Path) -> None:
+    name, options = asyncio.run(_single_copy(four)), _options(four)
+    names = {"node5": name, "--ssh": ""}
+    config = (four.node(name).directory / layout.NATS_CONFIG).read_bytes()
+    assert call("remove-node", "node9", *options).status == 2
+    plan = documented.run("--dry-run", tmp_path, names=names, more=options).report["plan"]
+    assert {"stream": "SINGLE", "treatment": "raise", "replicas": 3}.items() <= next(
+        each for each in plan["streams"] if each["stream"] == "SINGLE"
+    ).items()
+    assert not (four.root / "journal").exists()
+
+    result = documented.run("keys$", tmp_path, names=names, more=[*options, "--yes"]).report
+    assert (result["status"], any("load balancer" in each for each in result["advice"])) == ("removed", True)
+    lab = Lab.open(four.root)
+    assert lab.node(name).pid is None
+    assert (lab.node(name).directory / layout.NATS_CONFIG).read_bytes() == config
+    assert asyncio.run(_messages(lab)) == 3
+    # its directory is still among the nodes
+    assert call("remove-node", name, *options).report["status"] == "removed"
+    refused = call("remove-node", plan["remaining"][0], *options, "--yes")
+    assert (refused.status, "2 nodes would remain" in refused.report["problems"][0]) == (1, True)
+    lab.state.nodes = [state for state in lab.state.nodes if state.address.name != name]
+    assert roots(Doctor(lab).run("both", "--wait", "3m")[1]) == []
+
+
+def test_yes_does_not_confirm_the_loss_of_a_dead_node(four: Lab) -> None:
+    """The node's directory is gone too, and only one other can be reached: the routes of the rest are left."""
+    name = asyncio.run(_single_copy(four))
+    asyncio.run(four.stop_node(name))
+    own, *others = (each for each in four.nodes if each.name != name)
+    asyncio.run(sample_data.wait_settled(four, [each.name for each in (own, *others)]))
+    every = _options(four)
+    options = ["--node", str(own.directory), *every[every.index("--creds") :], "--yes"]
+    refused = call("remove-node", name, *options)
+    assert (refused.status, refused.report["status"]) == (1, "refused")
+    assert [each["stream"] for each in refused.report["plan"]["lost"]] == ["SINGLE"]
+
+    done = call("remove-node", name, *options, "--yes-destructive", name)
+    assert (done.status, done.report["status"]) == (1, "unfinished")
+    assert all(any(each.name in line for line in done.report["problems"]) for each in others)
+    assert any("backup restore" in each and "SINGLE" in each for each in done.report["advice"])
+    assert f":{four.node(name).route_port}" not in (own.directory / layout.NATS_CONFIG).read_text()
+    left = call("remove-node", name, *options, "--dry-run").report["plan"]
+    assert (left["is_peer"], sorted(left["restarts"])) == (False, sorted(each.name for each in others))
 
 
 @needs_nats
@@ -78,19 +125,11 @@ def test_js007_fault_goes_with_the_command_that_is_given(start: Callable[..., La
     assert (status, roots(report)) == (0, [])
 
 
-@pytest.fixture
-def folder(tmp_path: Path) -> Iterator[Path]:
-    """A working directory whose lab is stopped at the end."""
-    yield tmp_path
-    call("lab", "down", directory=tmp_path)
-
-
-def test_rt005_fault_route_to_a_removed_node(documented: Documented, folder: Path) -> None:
+def test_rt005_fault_route_to_a_removed_node(start: Callable[..., Lab]) -> None:
     """One node still lists the removed one: its route is stale, and the ghost is found beside it."""
-    documented.run("lab up", folder)
-    gone = Lab.open(folder / "symphony-lab").node("node4").route_port
-    documented.run("lab break", folder)
-    lab = Lab.open(folder / "symphony-lab")
+    lab = start(nodes=4)
+    gone = lab.node("node4").route_port
+    asyncio.run(lab.break_("ghost-peer", "node4"))
     common.edit_nats_config(lab, "node2", "  routes: [\n", f"  routes: [\n    nats-route://127.0.0.1:{gone},\n")
 
     async def restart() -> None:
@@ -103,10 +142,6 @@ def test_rt005_fault_route_to_a_removed_node(documented: Documented, folder: Pat
     assert sorted(roots(report)) == ["JS007", "RT005"]
     stale = next(each for each in report["findings"] if each["code"] == "RT005")
     assert (stale["nodes"], stale["subject"]["name"]) == (["node2"], f"127.0.0.1:{gone}")
-    if shutil.which("nats") is None:
-        documented.left.clear()
-    else:
-        documented.run("peer-remove", lab.system_credentials.parent, names={"nats://node1:4222": lab.urls("node1")[0]})
 
 
 def test_js007_absent_while_the_routes_still_list_the_node(start: Callable[..., Lab]) -> None:

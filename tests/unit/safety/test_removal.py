@@ -1,0 +1,93 @@
+"""The plan of ``remove-node``."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.model.action import Refusal
+from symphony_doctor.model.cluster import Cluster, HeldStream
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.server import Running
+from symphony_doctor.reports.removal import balancer_advice, plan_text
+from symphony_doctor.safety.removal import Removal, Treatment, Unready, is_known, plan_removal
+from symphony_doctor.testing import changed, healthy
+from symphony_doctor.testing.judging import rebuilt
+from symphony_doctor.testing.parts import USER, stream_state
+
+
+def _with(cluster: Cluster, stream: StreamState) -> Cluster:
+    nodes = []
+    for node in cluster.nodes:
+        assert isinstance(node.jetstream, Seen)
+        state = node.jetstream.value
+        states = (*state.streams, stream) if node.name == stream.leader else state.streams
+        held = tuple(HeldStream(each.account, each.config, each) for each in states)
+        nodes.append(replace(node, jetstream=Seen(replace(state, streams=states), "JSZ"), streams=Seen(held, "JSZ")))
+    return rebuilt(cluster, nodes)
+
+
+def _plan(cluster: Cluster, name: str, *, has_access: bool = True) -> Removal:
+    found = plan_removal(cluster, name, lambda _: has_access)
+    assert isinstance(found, Removal), found
+    return found
+
+
+def _refusal(cluster: Cluster, name: str) -> Refusal:
+    found = plan_removal(cluster, name, lambda _: True)
+    assert isinstance(found, Refusal), found
+    return found
+
+
+def test_five_replicas_become_three_and_the_routes_go() -> None:
+    removal = _plan(healthy(5), "node5")
+    assert {(each.treatment, each.replicas) for each in removal.streams if each.had == 5} == {(Treatment.LOWER, 3)}
+    assert removal.routes == tuple((f"node{number}", "node5:6222") for number in range(1, 5))
+    assert max(map(len, plan_text(removal, controls=("node1",)).splitlines())) < 80
+
+
+def test_a_view_of_a_system_bucket_keeps_its_one_replica() -> None:
+    for name, treatment in (("node1", Treatment.MOVE), ("node2", Treatment.KEEP)):
+        (view,) = (each for each in _plan(healthy(4), name).streams if each.had == 1)
+        assert (view.treatment, view.replicas) == (treatment, 1)
+
+
+@pytest.mark.parametrize(("has_access", "treatment"), [(True, Treatment.RAISE), (False, Treatment.KEEP)])
+def test_a_single_copy_on_another_node_is_scaled_for_its_restart(*, has_access: bool, treatment: Treatment) -> None:
+    cluster = _with(healthy(4), stream_state("ONE", USER, ["node1"]))
+    (one,) = (each for each in _plan(cluster, "node4", has_access=has_access).streams if each.name == "ONE")
+    assert (one.treatment, bool(one.why_few)) == (treatment, not has_access)
+
+
+def test_a_stream_whose_tag_no_other_node_has_is_refused() -> None:
+    stream = stream_state("PINNED", USER, ["node4"])
+    stream = replace(stream, config=replace(stream.config, settings=(("placement.tags.0", '"ssd"'),)))
+    assert "PINNED" in _refusal(_with(healthy(4), stream), "node4").reason
+
+
+def test_three_nodes_must_remain() -> None:
+    assert "2 nodes would remain" in _refusal(healthy(3), "node3").reason
+
+
+def test_another_node_that_is_down_is_refused_at_once() -> None:
+    cluster = healthy(5)
+    assert isinstance(running := cluster.nodes[1].running, Seen)
+    down: Running = replace(running.value, up=False)
+    refusal = _refusal(changed(cluster, "node2", running=Seen(down, "port")), "node5")
+    assert ("node2" in refusal.reason, isinstance(refusal, Unready)) == (True, False)
+
+
+def test_a_server_that_does_not_list_its_streams_is_not_taken_for_empty() -> None:
+    unknown = Missing.of(Reason.UNKNOWN, detail="its streams")
+    assert isinstance(_refusal(changed(healthy(4), "node4", jetstream=unknown), "node4"), Unready)
+
+
+def test_a_part_of_a_name_is_not_a_node() -> None:
+    assert [is_known(healthy(4), each) for each in ("node4", "node", "4", "")] == [True, False, False, False]
+
+
+def test_each_line_of_the_load_balancer_is_named() -> None:
+    cluster = healthy(4)
+    advice = balancer_advice(cluster, cluster.node("node4"), "node4")
+    assert sorted(line.split()[5] for line in advice) == ["node4:4222", "node4:8083", "node4:9222"]
