@@ -49,7 +49,6 @@ nav:
       - Room for more replicas: preflight.md
       - Maintenance: maintenance.md
       - How clusters lose data: keeping-data.md
-      - Remove a node: removing-a-node.md
   - Support bundles: bundles.md
   - Monitoring:
       - Monitoring systems: monitoring.md

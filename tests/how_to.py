@@ -40,10 +40,7 @@ RUN_BY = {
         "test_the_last_node_of_a_cluster_gets_new_nodes": r"join .* --replace .* --replace ",
         "test_a_node_is_replaced_and_two_are_added": r"join node1 ",
     },
-    "integration/test_removing_a_node.py": {
-        "test_rt005_fault_route_to_a_removed_node": r"--nodes 4|ghost-peer|^nats --creds",
-        "test_the_steps_of_the_page_remove_a_node": r"--node n4|--node n3 .*--wait|^sudo systemctl|^nats ",
-    },
+    "integration/test_removing_a_node.py": {"test_a_node_with_a_single_copy_is_removed": r"remove-node node5 "},
     "integration/test_probe.py": {"test_an_api_key_and_one_address_reach_all_nodes": r"probe --server "},
     "integration/test_probe_proxies.py": {"test_the_web_address_alone_leads_to_the_websocket": r"probe --url "},
     "integration/test_lab.py": {"test_the_commands_for_a_lab_with_tls": r"lab (up|break) "},
