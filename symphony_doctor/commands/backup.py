@@ -12,6 +12,7 @@ from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.repair_options import read_repair_options
 from symphony_doctor.cli.request import EVIDENCE, request_of
 from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.commands import backup_restore
 from symphony_doctor.commands import run as diagnosis
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import print_document, write_clean
@@ -33,6 +34,10 @@ _JSON: Final = click.option("--json", "is_json", is_flag=True, help="Machine-rea
 @click.group("backup")
 def command() -> None:
     """Back up a running cluster, check a backup, or restore it."""
+
+
+command.add_command(backup_restore.restore)
+command.add_command(backup_restore.restore_node)
 
 
 @command.command("save", cls=GroupedCommand, params=[it for it in diagnosis.command.params if it.name in _ACCESS])
@@ -140,8 +145,9 @@ def inspect(directory: Path, *, is_brief: bool, is_json: bool) -> int:
 
 @command.command("verify")
 @_DIRECTORY
+@click.option("--restore-test", is_flag=True, help="Also restore every stream into a temporary server on loopback.")
 @_JSON
-def verify(directory: Path, *, is_json: bool) -> int:
+def verify(directory: Path, *, restore_test: bool, is_json: bool) -> int:
     """Compare the files of a backup with their digests. The exit status is 1 if it is damaged or incomplete."""
     from symphony_doctor.backup.digests import damaged_files
     from symphony_doctor.backup.save_text import summary, verified_lines
@@ -150,8 +156,15 @@ def verify(directory: Path, *, is_json: bool) -> int:
     backup = open_backup(directory)
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
-    _print(document if is_json else verified_lines(backup, damaged))
-    return 0 if backup.manifest.is_whole and not damaged else 1
+    lines, failed = [*verified_lines(backup, damaged)], False
+    if restore_test and not damaged:
+        from symphony_doctor.workflows import restore_trial
+
+        trial = run_interruptible(restore_trial.restore_test(backup))
+        document["restore_test"], failed = trial.document(), bool(trial.failed)
+        lines += trial.lines(backup)
+    _print(document if is_json else lines)
+    return 0 if backup.manifest.is_whole and not damaged and not failed else 1
 
 
 def _print(output: dict[str, Any] | Iterable[str]) -> None:
