@@ -128,7 +128,7 @@ async def restart_nodes(
         try:
             await restarter.control(name, operation)
             # a node that was down uncovers faults of those that still are: these are no reason to leave them down
-            await restarter.recover(name, before, is_up_enough=operation is Operation.START)
+            await restarter.recover(name, before, is_up_enough=operation is Operation.START, is_repair=True)
         except RestartFailed as error:
             tell(f"{error}\nThe other nodes were not restarted")
             break
@@ -139,6 +139,6 @@ async def caught_up(rediagnose: Diagnoser, name: str) -> bool:
     """Wait until a node that was restarted is healthy, for some minutes at most; tell whether it is."""
     restarter = Restarter(lambda _: {}, rediagnose, lambda _: None)
     try:
-        return await restarter.recover(name, await restarter.diagnose())
+        return await restarter.recover(name, await restarter.diagnose(), is_repair=True)
     except RestartFailed:
         return False

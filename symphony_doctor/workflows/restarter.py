@@ -29,6 +29,7 @@ from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import ELECTION
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id
+from symphony_doctor.safety.stopping import Stopping
 from symphony_doctor.steps.containers import pod_of
 from symphony_doctor.workflows.gather import with_earlier
 from symphony_doctor.workflows.second_sample import sampled_again
@@ -54,7 +55,7 @@ _HEALTH: Final = frozenset(Goal.CURRENT.value.split(","))
 """Checks that must find nothing new before the next node is restarted."""
 
 _ELECTIONS: Final = frozenset({Reason.STREAM_LEADER_CHANGED, Reason.META_LEADER_CHANGED})
-_PASSING: Final = frozenset({Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN})
+_PASSING: Final = frozenset({Ground.REPLICAS, Ground.UNKNOWN})
 
 
 class RestartFailed(DoctorError):  # noqa: N818 - named by what it is
@@ -76,8 +77,8 @@ class Restarter:
     """Restarts of the nodes of one cluster. The caller holds the locks.
 
     ``shells`` returns the nodes whose services can be controlled, and ``seen`` is the newest diagnosis. The caller may
-    set ``consent``, ``within``, and ``note``, which is told each phase of a node. ``glance`` is a diagnosis without
-    checks: it keeps the time short for which a node is down.
+    set ``consent``, ``within``, the seconds that the gate waits for ``elections``, and ``note``, which is told each
+    phase of a node. ``glance`` is a diagnosis without checks: it keeps the time short for which a node is down.
     """
 
     seen: Diagnosis
@@ -95,7 +96,7 @@ class Restarter:
     ) -> None:
         self._glance = glance or rediagnose
         self.shells, self.rediagnose, self.tell, self.mover = shells, rediagnose, tell, mover
-        self.consent, self.within = Consent(), WITHIN
+        self.consent, self.within, self.elections = Consent(), WITHIN, ELECTION
         self.note: Callable[[str, Phase], None] = lambda _name, _phase: None
 
     @property
@@ -182,8 +183,8 @@ class Restarter:
             # a restart can give the lead to a copy that lacks messages
             is_doubtful = is_stop and isinstance(cluster.earlier, Missing) and Copies(cluster).doubtful
             is_behind = is_stop and any(each.behind for each in stop.unavailable)
-            is_electing = _is_electing(cluster, gate.objections((name,), operation))
-            is_passing = (is_electing and waited < ELECTION) or (is_behind and waited < _CATCH_UP)
+            is_electing = _is_electing(cluster, gate.objections((name,), operation), stop)
+            is_passing = (is_electing and waited < self.elections) or (is_behind and waited < _CATCH_UP)
             # consent to the unknown does not cover what a moment later is known
             is_open = bool(found) or self.consent.unknown
             if not (is_doubtful or (is_open and (stop.needs_second_sample or is_passing))):
@@ -236,13 +237,18 @@ class Restarter:
             if not (is_up and operation is Operation.START):
                 raise RestartFailed("\n".join((str(error), *(() if is_up else _causes(self.seen, name))))) from None
 
-    async def recover(self, name: str, before: Diagnosis, *, is_up_enough: bool = False, former: str = "") -> bool:
+    async def recover(
+        self, name: str, before: Diagnosis, *, is_up_enough: bool = False, former: str = "", is_repair: bool = False
+    ) -> bool:
         """Wait until a node is up, its replicas have their messages, and nothing is worse than ``before``.
 
         Return false if findings on the node remain that it had before. Raises ``RestartFailed``. ``former`` is the id
-        of the server that must have ended.
+        of the server that must have ended. In a repair, the replicas of a node that was not healthy are not awaited:
+        they can depend on the restart of another node.
         """
-        wait = _Recovery(name, before, former, self.within)
+        gate = Gate(before[1])
+        is_excused = is_repair and (_concerns(before[0], name) or not gate.has_quorum or not gate.serves((name,)))
+        wait = _Recovery(name, before, former, self.within, compares=not is_excused)
         told, renewed = time.monotonic(), set[tuple[str, str, str]]()
         while True:
             await asyncio.sleep(1)
@@ -273,7 +279,8 @@ class Restarter:
 class _Recovery:
     """The wait for one node. It remembers the replicas that were in sync once, since busy ones never are together."""
 
-    def __init__(self, name: str, before: Diagnosis, former: str, within: float) -> None:
+    def __init__(self, name: str, before: Diagnosis, former: str, within: float, *, compares: bool) -> None:
+        self._compares = compares
         self._name, self._before, self._former, self._within = name, before, former, within
         self._start = time.monotonic()
         self._until = self._start + within
@@ -318,6 +325,8 @@ class _Recovery:
         return obstacle or ("some checks are skipped" if is_electing else "")
 
     def _data(self, cluster: Cluster) -> str:
+        if not self._compares:
+            return ""
         if not is_reporting(self._before[1], cluster, self._name):
             return "its server does not report its streams"
         previous, self._previous = self._previous, cluster
@@ -398,20 +407,17 @@ def _causes(seen: Diagnosis, name: str) -> Iterator[str]:
     yield "  `symphony-doctor run` shows the repair"
 
 
-def _is_electing(cluster: Cluster, found: Iterable[Objection]) -> bool:
+def _is_electing(cluster: Cluster, found: Iterable[Objection], stop: Stopping) -> bool:
     """Return whether a leader changed while the servers were asked, or the objections can end with an election."""
     if any(isinstance(each.jetstream, Missing) and each.jetstream.reason in _ELECTIONS for each in cluster.nodes):
         return True
     grounds = {each.ground for each in found}
     is_whole = all(each.is_up and isinstance(each.jetstream, Seen) for each in cluster.nodes)
-    return (
-        is_whole
-        and bool(grounds - {Ground.SINGLE_COPY})
-        and grounds <= _PASSING
-        and any(
-            not each.by_leader or (each.state is not None and not all(one.current for one in each.state.replicas))
-            for each in cluster.streams
-        )
+    if not is_whole or grounds.isdisjoint(_PASSING):
+        return False
+    states = (each.state if each.by_leader else None for each in cluster.streams)
+    return bool(stop.consumers) or any(
+        state is None or not all(each.current for each in state.replicas) for state in states
     )
 
 

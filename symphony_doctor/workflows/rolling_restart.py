@@ -34,6 +34,9 @@ from symphony_doctor.workflows.restarter import Phase, RestartFailed, Tell, in_o
 
 FAILED, INCOMPLETE = 1, 3
 
+_ELECTIONS: Final = 60.0
+"""Seconds for which the gate waits for leaders: a refusal halfway costs more than the wait."""
+
 _MOST_LOSSES: Final = 20
 _CREDENTIALS: Final = "Run `symphony-doctor credentials` once, and then this command again."
 _DIAGNOSE: Final = "Run `symphony-doctor run` to find the cause."
@@ -99,6 +102,7 @@ class RollingRestart:
         self._journal = journal_of(repair_options, setting)
         self._restarter = restarter_of(setting, repair_options, tell)
         self._restarter.consent, self._restarter.within = options.consent, options.within
+        self._restarter.elections = min(options.within, _ELECTIONS)
         self._nodes: dict[str, NodeResult] = {}
 
     async def run(self) -> Result:

@@ -32,7 +32,7 @@ def restart(root: Path, *options: str, service: str = "", nodes: tuple[str, ...]
     return doctor(
         "restart", *(f"--node={root / each}" for each in nodes), f"--creds={Lab.open(root).system_credentials}",
         "--service", service or f"{PROGRAM} lab {{action}} {{directory}} --dir {root}",
-        f"--journal={root}/journal", "--timeout=20s", *options, within=900,
+        f"--journal={root}/journal", "--timeout=30s", "--wait=10m", *options, within=900,
     )  # fmt: skip
 
 
