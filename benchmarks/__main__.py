@@ -13,6 +13,7 @@ import logging
 import sys
 
 from benchmarks import (
+    backups,
     bundle,
     client_paths,
     diagnosis,
@@ -52,6 +53,7 @@ def whole() -> None:
     asyncio.run(scaling.main(scaling.ROUNDS, scaling.STREAMS))
     verifying.main(verifying.ROUNDS, verifying.MEGABYTES, verifying.MESSAGE)
     asyncio.run(probing.main(probing.ROUNDS))
+    asyncio.run(backups.main(backups.ROUNDS, backups.ACCOUNTS, backups.STREAMS, backups.MEGABYTES))
     first_run.main(first_run.ROUNDS)
     transports.main()
 
@@ -71,6 +73,7 @@ def small() -> None:
     asyncio.run(scaling.main(1, 5))
     verifying.main(1, 6, verifying.MESSAGE)
     asyncio.run(probing.main(1))
+    asyncio.run(backups.main(1, 2, 1, 2))
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -60,7 +61,7 @@ def latest_backups(directory: Path) -> list[Backup]:
     for folder in folders_in(directory, INCOMPLETE)[:1]:
         with suppress(BadBackupError):
             found.append(read_backup(folder))
-    return found
+    return sorted(found, key=lambda each: each.manifest.started_at, reverse=True)
 
 
 def interrupted_in(directory: Path) -> Path | None:
@@ -74,8 +75,7 @@ def earlier_copies(interrupted: Path | None, backups: list[Backup]) -> EarlierCo
     found: EarlierCopies = {}
     kept = [EarlierCopy(interrupted, each) for each in _progress(interrupted).values()] if interrupted else []
     for copy in chain(kept, (EarlierCopy(each.folder, it) for each in backups for it in each.manifest.streams)):
-        if copy.stream.files:
-            found.setdefault(copy.stream.key, []).append(copy)
+        found.setdefault(copy.stream.key, []).append(copy)
     return found
 
 
@@ -171,17 +171,34 @@ def _new_name(directory: Path, started_at: datetime) -> str:
     return f"{max(taken)[0]}-{max(taken)[1] + 1}" if taken else name
 
 
-def outdated(directory: Path, keep: int, new: Manifest) -> list[Path]:
-    """Return the backups of the same cluster beyond the newest ``keep``. Incomplete ones never displace whole ones."""
+def outdated(directory: Path, keep: int, new: Manifest) -> tuple[list[Path], list[str]]:
+    """Return the backups of the same cluster beyond the newest ``keep``, and the streams that only they have.
 
-    def own(suffix: str) -> Iterator[Path]:
-        for folder in folders_in(directory, suffix):
-            with suppress(BadBackupError):
-                manifest = read_backup(folder).manifest
-                if (manifest.operators, manifest.cluster) == (new.operators, new.cluster) and not folder.is_symlink():
-                    yield folder
+    Incomplete backups never displace whole ones, and the newest backup with the identity always stays.
+    """
+    folders, has_identity = [], False
+    kept: set[tuple[str, str]] = set()
+    dropped: set[tuple[str, str]] = set()
+    for suffix, most in (("", keep if new.is_whole else sys.maxsize), (INCOMPLETE, 0 if new.is_whole else keep)):
+        for at, backup in enumerate(_own(directory, suffix, new)):
+            streams = {each.key for each in backup.manifest.streams if each.files}
+            if at < most or (backup.manifest.identity is not None and not has_identity):
+                has_identity |= backup.manifest.identity is not None
+                kept |= streams
+            else:
+                folders.append(backup.folder)
+                dropped |= streams
+    return folders, sorted(name for _, name in dropped - kept)
 
-    return [*[*own("")][keep:], *own(INCOMPLETE)] if new.is_whole else [*own(INCOMPLETE)][keep:]
+
+def _own(directory: Path, suffix: str, new: Manifest) -> Iterator[Backup]:
+    for folder in (each for each in folders_in(directory, suffix) if not each.is_symlink()):
+        try:
+            backup = read_backup(folder)
+        except BadBackupError:
+            continue
+        if (backup.manifest.operators, backup.manifest.cluster) == (new.operators, new.cluster):
+            yield backup
 
 
 def remove_backups(directory: Path, folders: list[Path]) -> None:

@@ -52,6 +52,8 @@ class SavePlan(Struct, frozen=True):
     missing: tuple[Omission, ...]
     excluded: frozenset[Key]
     warnings: tuple[str, ...]
+    sees_all: bool
+    """every server has listed its streams"""
 
     @property
     def streams(self) -> list[PlannedStream]:
@@ -94,6 +96,7 @@ def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, ex
         missing=tuple(Omission(key, "", NO_ACCESS) for key in sorted(locked)),
         excluded=excluded,
         warnings=tuple(warnings),
+        sees_all=sees_all,
     )
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from symphony_doctor.reports._words import one_line
 from symphony_doctor.sources.backups import Backup
 
 _MOST: Final = 8
+_WIDTH: Final = 79
 
 
 def names_of(manifest: Manifest) -> dict[str, str]:
@@ -28,7 +30,7 @@ def plan_lines(plan: SavePlan, directory: Path, free: int, names: Mapping[str, s
     """Yield what a backup will do."""
     streams = plan.streams
     size = size_words(sum(each.size for each in streams))
-    yield f"Back up {plural(len(streams), 'stream')} of {plural(len(plan.accounts), 'account')} ({size}) to {directory}"
+    yield f"Back up {plural(len(streams), 'stream')} ({size}) to {directory}"
     if unchanged := sum(not each.space for each in streams):
         yield f"  Saved before, and probably unchanged: {plural(unchanged, 'stream')}"
     yield f"  Space: about {size_words(plan.space)} needed, {size_words(free)} available"
@@ -48,7 +50,8 @@ def missing_lines(missing: Iterable[Omission], names: Mapping[str, str]) -> Iter
     others = [each for each in every if each.reason != NO_ACCESS]
     for each in others[:_MOST]:
         account = f"account {names.get(each.account) or each.account}"
-        yield "  " + one_line(f"{f'Stream {each.stream} of' if each.stream else 'The'} {account}: {each.reason}")
+        what = f"Stream {each.stream} of {account}" if each.stream else f"The {account}"
+        yield from _wrapped(one_line(f"{what}: {each.reason}"), "  ")
     if len(others) > _MOST:
         yield f"  and {len(others) - _MOST} more"
 
@@ -95,21 +98,40 @@ def _totals(backup: Backup) -> str:
     return f"{', '.join(counts)}, {size_words(found['bytes'])}"
 
 
+def _wrapped(text: str, indent: str = "") -> list[str]:
+    return textwrap.wrap(
+        text,
+        _WIDTH,
+        initial_indent=indent,
+        subsequent_indent=f"{indent}  ",
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+
+
+def warning_lines(warnings: Iterable[str]) -> Iterator[str]:
+    """Yield the lines of warnings."""
+    for each in warnings:
+        yield from _wrapped(f"Warning: {one_line(each)}")
+
+
 def _gaps(manifest: Manifest) -> Iterator[str]:
-    yield from (f"Warning: {one_line(each)}" for each in manifest.warnings)
+    yield from warning_lines(manifest.warnings)
     if manifest.missing:
         yield "Missing from the backup:"
         yield from missing_lines(manifest.missing, names_of(manifest))
 
 
-def saved_lines(backup: Backup, removed: Iterable[Path]) -> Iterator[str]:
-    """Yield the result of a backup. The last line is the verdict."""
+def saved_lines(backup: Backup, removed: Iterable[Path], dropped: Collection[str]) -> Iterator[str]:
+    """Yield the result of a backup, with the verdict last. ``dropped`` streams were only in ``removed`` backups."""
     linked = sum(each.is_linked for each in backup.manifest.streams)
     yield f"Saved {_totals(backup)}"
     if linked:
         yield f"Unchanged and linked from an earlier backup: {plural(linked, 'stream')}"
     if names := [each.name for each in removed]:
         yield f"Removed {plural(len(names), 'old backup')}: {first_few(names, 2)}"
+    if dropped:
+        yield from warning_lines([f"No backup has these deleted or excluded streams now: {first_few(dropped, 5)}"])
     yield from _gaps(backup.manifest)
     yield f"The backup is {'complete' if backup.manifest.is_whole else 'INCOMPLETE'}: {backup.folder}"
 
@@ -123,8 +145,10 @@ def contents_lines(backup: Backup, others: Iterable[Path], *, is_detailed: bool)
     yield _row("ACCOUNT / STREAM", "MESSAGES", "LAST SEQ", "CONSUMERS", "SIZE")
     for (name, _), streams in sorted(by_account.items()):
         yield _streams_row(f"{cut_middle(one_line(name), 20)} ({plural(len(streams), 'stream')})", streams, "")
-        for each in streams if is_detailed else ():
+        for each in (each for each in streams if each.files and is_detailed):
             yield _streams_row(f"  {one_line(each.name)}", [each], f"{each.last_seq:,}")
+        if is_detailed and (mirrors := sum(not each.files for each in streams)):
+            yield f"  and the configuration of {plural(mirrors, 'mirror')} in memory"
     yield ""
     yield f"Backup:    {backup.folder}"
     yield f"Started:   {manifest.started_at:%Y-%m-%d %H:%M:%S %Z}"
@@ -143,7 +167,7 @@ def contents_lines(backup: Backup, others: Iterable[Path], *, is_detailed: bool)
 
 def _streams_row(name: str, streams: list[SavedStream], last: str) -> str:
     saved = [each for each in streams if each.files]
-    size = size_words(sum(file.size for each in saved for file in each.files), is_short=True) if saved else "definition"
+    size = size_words(sum(file.size for each in saved for file in each.files), is_short=True)
     consumers = sum(len(each.consumers) for each in streams)
     return _row(name, f"{sum(each.messages for each in saved):,}", last, f"{consumers:,}", size)
 

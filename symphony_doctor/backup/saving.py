@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shutil
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable
@@ -15,9 +16,9 @@ from nats.aio.client import Client
 
 from symphony_doctor.backup.folder import EarlierCopies, OpenFolder
 from symphony_doctor.backup.progress import Progress
-from symphony_doctor.backup.save_plan import PlannedStream, SavePlan
+from symphony_doctor.backup.save_plan import PlannedStream, SavePlan, is_definition
 from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
-from symphony_doctor.backup.stream_state import NOT_FOUND, LiveStream, read_pages, read_stream
+from symphony_doctor.backup.stream_state import ELECTION, NOT_FOUND, LiveStream, read_pages, read_stream
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedStream, safe_name
 from symphony_doctor.formats.nats.jwt_change import issued_at, trusted_jwts
@@ -25,6 +26,7 @@ from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operator_keys
+from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.words import first_few
 from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.jetstream_requests import RequestFailed
@@ -124,6 +126,7 @@ class StreamSaver:
         self._turns, self._large_turns = asyncio.Semaphore(_STREAMS), asyncio.Semaphore(_LARGE_STREAMS)
         self._unchecked = 0
         self.saved: dict[tuple[str, str], SavedStream] = {}
+        self.offline_mirrors: list[str] = []
         self.missing: dict[tuple[str, str], Omission] = {}
 
     async def run(self) -> None:
@@ -181,7 +184,7 @@ class StreamSaver:
                     await self._stream(client, account, name, f"accounts/{safe_name(account)}/streams/{folder}", size)
             except RequestFailed as error:
                 if error.code != NOT_FOUND:
-                    failures[name] = str(error)
+                    failures[name] = self._reason(error)
                     return
             done.add(name)
             self._progress.end((account, name), size)
@@ -193,13 +196,25 @@ class StreamSaver:
                 break
         return failures
 
+    def _reason(self, error: RequestFailed) -> str:
+        reason = re.sub(r"^(cannot back up stream \S+|[A-Z]+\.[A-Z]+\S*): ", "", str(error))
+        down = [each.name for each in self._accounts.cluster.nodes if not each.is_up]
+        return f"{reason}. Down: {first_few(down, 3)}" if down else reason
+
     async def _stream(self, client: Client, account: str, name: str, relative: str, size: int) -> None:
         def advance(count: int) -> None:
             self._progress.advance((account, name), count, size)
             self._check_space(count)
 
         self.saved.pop((account, name), None)
-        live = await read_stream(client, name)
+        is_view = self._may_be_definition(account, name)
+        try:
+            live = await read_stream(client, name, 0 if is_view else ELECTION)
+        except RequestFailed as error:
+            if not is_view or error.code == NOT_FOUND or not client.is_connected:
+                raise
+            self._keep_definition(account, name)
+            return
         if live.config.get("mirror") and live.config.get("storage") == "memory":
             self.saved[account, name] = entry_of(account, live, live.info)
             return
@@ -211,6 +226,24 @@ class StreamSaver:
             raise RequestFailed(
                 f"its messages are saved, but consumers do not respond: {first_few(live.unanswered, 3)}"
             )
+
+    def _may_be_definition(self, account: str, name: str) -> bool:
+        """Tell whether a stream is a mirror in memory, which has nothing to save, on a node that may be down."""
+        cluster = self._accounts.cluster
+        if self._plan.sees_all:
+            return False
+        if (stream := cluster.stream(account, name)) is not None:
+            return is_definition(stream)
+        earlier = self._earlier.get((account, name))
+        if earlier:
+            return not earlier[0].stream.files
+        return cluster.symphony_account not in {None, account} and is_system_view(name, "memory")
+
+    def _keep_definition(self, account: str, name: str) -> None:
+        self.offline_mirrors.append(name)
+        for copy in self._earlier.get((account, name), ())[:1]:
+            if not copy.stream.files:
+                self.saved[account, name] = copy.stream
 
     async def _reused(self, account: str, live: LiveStream, relative: str) -> SavedStream | None:
         for copy in self._earlier.get((account, live.config["name"]), ()):

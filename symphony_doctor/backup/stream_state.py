@@ -67,9 +67,9 @@ class LiveStream(Struct, frozen=True):
         return "" if self.unanswered else hashlib.sha256(content).hexdigest()
 
 
-async def read_stream(client: Client, name: str) -> LiveStream:
+async def read_stream(client: Client, name: str, seconds: float = ELECTION) -> LiveStream:
     """Query a stream and its consumers. Raises ``RequestFailed``, with the code ``NOT_FOUND`` if it does not exist."""
-    info = await ask_jetstream(client, f"STREAM.INFO.{name}", {}, seconds=ELECTION)
+    info = await ask_jetstream(client, f"STREAM.INFO.{name}", {}, seconds=seconds)
     if not info["state"].get("consumer_count"):
         return LiveStream(info)
     found, unanswered = await read_pages(client, f"CONSUMER.LIST.{name}", "consumers")

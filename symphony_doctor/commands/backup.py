@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from symphony_doctor.cli.inventory import load_inventory
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.repair_options import read_repair_options
 from symphony_doctor.cli.request import EVIDENCE, request_of
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 _ACCESS: Final = {*EVIDENCE} - {"offline"}
 _PATH: Final = UserPath()
-_DIRECTORY: Final = click.argument("directory", metavar="DIR", type=_PATH)
+_DIRECTORY: Final = click.argument("directory", metavar="[DIR]", type=_PATH, required=False)
 _JSON: Final = click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
 
 
@@ -41,7 +42,7 @@ command.add_command(backup_restore.restore_node)
 
 
 @command.command("save", cls=GroupedCommand, params=[it for it in diagnosis.command.params if it.name in _ACCESS])
-@click.argument("directory", metavar="[DIR]", type=_PATH, required=False)
+@_DIRECTORY
 @click.option(
     "--recipient",
     "recipients",
@@ -89,9 +90,7 @@ def save(
     encryption = _encryption(recipients, passphrase_file)
     access = {name: options.pop(name) for name in _ACCESS}
     request = request_of(**access, offline=False, load_balancers=(), logs=(), bundles=())
-    directory = directory or request.backups
-    if directory is None:
-        raise UsageError("specify DIR, or set `backups` in the inventory")
+    directory = directory or _required(request.backups)
     repair_options = read_repair_options(**options, yes_destructive=(), lost=())
     wanted = backup_save.SaveRequest(request, repair_options, directory.absolute(), encryption, keep, exclude)
     known = new_secrets()
@@ -103,6 +102,17 @@ def save(
     if is_json:
         write_clean(json.dumps(document, indent=2) + "\n", known)
     return 0 if document["whole"] else 1
+
+
+def _required(directory: Path | None) -> Path:
+    if directory is None:
+        raise UsageError("specify DIR, or set `backups` in the inventory")
+    return directory
+
+
+def _of_inventory() -> Path:
+    inventory = load_inventory(None, None, none=False)
+    return _required(inventory.backups if inventory is not None else None)
 
 
 def _encryption(recipients: tuple[str, ...], passphrase_file: Path | None) -> Encryption | None:
@@ -127,7 +137,7 @@ def _encryption(recipients: tuple[str, ...], passphrase_file: Path | None) -> En
 @_DIRECTORY
 @click.option("--accounts", "is_brief", is_flag=True, help="List only the accounts, without their streams.")
 @_JSON
-def inspect(directory: Path, *, is_brief: bool, is_json: bool) -> int:
+def inspect(directory: Path | None, *, is_brief: bool, is_json: bool) -> int:
     """List the contents of a backup. DIR is its folder, or a directory whose newest complete backup is used."""
     import msgspec
 
@@ -135,6 +145,7 @@ def inspect(directory: Path, *, is_brief: bool, is_json: bool) -> int:
     from symphony_doctor.formats.backup_manifest import INCOMPLETE, PARTIAL
     from symphony_doctor.sources.backups import folders_in, open_backup
 
+    directory = directory or _of_inventory()
     backup = open_backup(directory)
     suffixes = ("", INCOMPLETE, PARTIAL) if backup.folder != directory else ()
     others = sorted({each for it in suffixes for each in folders_in(directory, it)} - {backup.folder}, reverse=True)
@@ -147,12 +158,13 @@ def inspect(directory: Path, *, is_brief: bool, is_json: bool) -> int:
 @_DIRECTORY
 @click.option("--restore-test", is_flag=True, help="Also restore every stream into a temporary server on loopback.")
 @_JSON
-def verify(directory: Path, *, restore_test: bool, is_json: bool) -> int:
+def verify(directory: Path | None, *, restore_test: bool, is_json: bool) -> int:
     """Compare the files of a backup with their digests. The exit status is 1 if it is damaged or incomplete."""
     from symphony_doctor.backup.digests import damaged_files
     from symphony_doctor.backup.save_text import summary, verified_lines
     from symphony_doctor.sources.backups import open_backup
 
+    directory = directory or _of_inventory()
     backup = open_backup(directory)
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}

@@ -22,7 +22,7 @@ from symphony_doctor.backup.identity import Encryption, encrypt_identity
 from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node
 from symphony_doctor.backup.progress import Progress
 from symphony_doctor.backup.save_plan import SavePlan, plan_save
-from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_lines, summary
+from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_lines, summary, warning_lines
 from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accounts, usable_space
 from symphony_doctor.backup.stream_copy import make_directory, write_file
 from symphony_doctor.console.output import is_screen
@@ -34,7 +34,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import first_few
+from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies.access import RepairAccess, log_in, missing_credentials
 from symphony_doctor.remedies.executor import endpoints_of
@@ -101,10 +101,13 @@ async def save(wanted: SaveRequest, known: Secrets, tell: Callable[[str], None])
     try:
         if (directory / MANIFEST).exists():
             raise UsageError(f"{directory} is a backup. Specify the directory that contains it")
+        if directory.exists() and not directory.is_dir():
+            raise UsageError(f"{directory} is not a directory")
         started_at = datetime.now(UTC)
         cluster = await observe(request, known)
         access = repair_access_of(request, wanted.options, cluster)
         _require_cluster(cluster, access)
+        _require_outside(directory, cluster, access)
         with ExitStack() as stack:
             if not wanted.options.dry_run:
                 make_directory(directory)
@@ -120,19 +123,22 @@ async def save(wanted: SaveRequest, known: Secrets, tell: Callable[[str], None])
             note(journals.PLANNED, "")
             try:
                 backup = await _write(wanted, prepared, keys, started_at, known)
+            except asyncio.CancelledError:
+                tell("Run the same command again to continue the backup.")
+                raise
             except (DoctorError, OSError, RepairRefused) as error:
                 with suppress(DoctorError):
                     note(journals.FAILED, str(error))
                 raise
             note(journals.DONE if backup.manifest.is_whole else journals.FAILED, str(backup.folder))
-            removed = folders.outdated(directory, wanted.keep, backup.manifest) if wanted.keep else []
+            removed, dropped = folders.outdated(directory, wanted.keep, backup.manifest) if wanted.keep else ([], [])
             folders.remove_backups(directory, removed)
     except OSError as error:
         raise NotSavedError(f"cannot write the backup to {directory}: {reason_of(error)}") from None
     except RepairRefused as error:
         raise UnreachableError(f"cannot back up the cluster: {error}") from None
-    tell("\n".join(saved_lines(backup, removed)))
-    return {**summary(backup), "removed": [str(each) for each in removed]}
+    tell("\n".join(saved_lines(backup, removed, dropped)))
+    return {**summary(backup), "removed": [str(each) for each in removed], "dropped_streams": dropped}
 
 
 def _require_cluster(cluster: Cluster, access: RepairAccess) -> None:
@@ -147,6 +153,16 @@ def _require_cluster(cluster: Cluster, access: RepairAccess) -> None:
         raise RepairRefused("no server reports its streams. Run `symphony-doctor run` for the reason")
     if all(each.meta is not None and not each.meta.leader for each in views if each.enabled):
         raise RepairRefused("the meta group has no leader. Run `symphony-doctor run` for the reason")
+
+
+def _require_outside(directory: Path, cluster: Cluster, access: RepairAccess) -> None:
+    """Raise ``UsageError`` for a directory among a server's data, which the server reads and repairs replace."""
+    for node in (each for each in cluster.nodes if each.name in access.directories):
+        places = [node.store.value.path] if isinstance(node.store, Seen) else []
+        places += [node.account_files.where] if isinstance(node.account_files, Seen) else []
+        for place in places:
+            if directory.resolve().is_relative_to(Path(place).resolve()):
+                raise UsageError(f"{directory} is inside {place}, which belongs to {node.name}. Use another directory")
 
 
 def _operators(cluster: Cluster) -> tuple[str, ...]:
@@ -184,7 +200,7 @@ def _show_plan(wanted: SaveRequest, prepared: _Prepared, tell: Callable[[str], N
     lines = [*plan_lines(plan, wanted.directory, free, {each.key: each.name for each in prepared.cluster.accounts})]
     lines += [f"  Continue the interrupted backup {prepared.interrupted.name}"] if prepared.interrupted else []
     lines += [f"  Then remove all backups but the newest {wanted.keep}"] if wanted.keep else []
-    lines += [f"Warning: {each}" for each in plan.warnings] if wanted.options.dry_run else []
+    lines += [*warning_lines(plan.warnings), "Dry run: nothing was changed."] if wanted.options.dry_run else []
     tell("\n".join(lines))
     if plan.space > free:
         raise NoSpaceError(
@@ -231,6 +247,12 @@ async def _write(
     async with keys.clients(cluster, endpoints, _LASTS) as clients, _shown(progress):
         saver = StreamSaver(plan, clients, folder, prepared.earlier, progress)
         await saver.run()
+    warnings = list(plan.warnings)
+    if saver.offline_mirrors:
+        warnings.append(
+            f"Offline: {plural(len(saver.offline_mirrors), 'mirror')} in memory. Their configuration is from an "
+            "earlier backup, or left out"
+        )
     originals = {name: each.found[path][1] for each in prepared.nodes for path, name in each.members.items()}
     identity = None
     if wanted.encryption is not None and originals:
@@ -246,7 +268,7 @@ async def _write(
             system_account=system,
             identity=identity,
             missing=(*plan.missing, *missing, *(saver.missing[key] for key in sorted(saver.missing))),
-            warnings=plan.warnings,
+            warnings=tuple(warnings),
             nodes=tuple(save_node(folder.path, each, known.redact) for each in prepared.nodes),
             accounts=tuple(accounts),
             streams=tuple(saver.saved[key] for key in sorted(saver.saved)),

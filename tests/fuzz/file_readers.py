@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Callable
 from datetime import UTC
 from functools import partial
@@ -12,13 +13,14 @@ from symphony_doctor.cli.baseline import read_report
 from symphony_doctor.cli.inventory import load_inventory, login_options_from, read_targets
 from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.formats import symphony_config
+from symphony_doctor.formats import backup_manifest, symphony_config
 from symphony_doctor.formats.logs.digest import LogDigest
 from symphony_doctor.formats.logs.journal import journal_lines
 from symphony_doctor.formats.logs.lines import Clock
-from symphony_doctor.formats.nats import block_index, jwt, raft_state
+from symphony_doctor.formats.nats import block_index, jwt, raft_state, stream_archive
 from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums
 from symphony_doctor.formats.nats.raft_state import RaftStateError
+from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.services.kubernetes_objects import PodObject, parse_list
@@ -167,6 +169,18 @@ def _block_index(data: bytes) -> None:
 _BLOCK_LISTING: Final = b"drwx------ 2 0 0 60 Jan 1 10:00 ./S/msgs\n-rw------- 1 0 0 7 Jan 1 10:00 ./S/msgs/1.blk\n+\n"
 
 
+def _backup_manifest(data: bytes) -> object:
+    return backup_manifest.read_manifest(data, backup_manifest.checksum_of(data), "manifest.json")
+
+
+def _stream_archive(data: bytes) -> object:
+    return stream_archive.flaw_of(io.BytesIO(data), stream_archive.TAR), [*stream_archive.entries_of(io.BytesIO(data))]
+
+
+def _of_backup(name: str) -> Callable[[], tuple[bytes, ...]]:
+    return lambda: tuple(each.read_bytes() for each in sorted((samples.FIXTURES / "released/backup-1").rglob(name)))
+
+
 def _sound(kind: str) -> Callable[[], tuple[bytes, ...]]:
     return partial(samples.files, samples.SOUND / kind)
 
@@ -218,6 +232,8 @@ READERS: Final = {
     "message-block": Reader(_message_block, (), _sound("message-block")),
     "block-index": Reader(_block_index, (), _sound("block-index")),
     "block-listing": Reader(parse_listing, (), lambda: (_BLOCK_LISTING,)),
+    "backup-manifest": Reader(_backup_manifest, (InputError,), _of_backup("manifest.json")),
+    "stream-archive": Reader(_stream_archive, (S2Error,), _of_backup("stream.arc.s2")),
     "journal": Reader(_journal, (InputError,), lambda: (JOURNALED * 2,)),
 }
 """By what they read."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import json
 import os
 import stat
 import subprocess
@@ -24,6 +23,7 @@ from symphony_doctor.formats.backup_manifest import Manifest
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup, folders_in, open_backup
+from tests.how_to import Documented
 from tests.remedies.hosts import find_nats
 from tests.untidy import reading
 
@@ -117,6 +117,7 @@ def test_missing_access_makes_it_incomplete_and_secrets_are_encrypted(
     assert (planned.status, directory.exists()) == (1, False)
     assert "No credentials for 1 account: alice" in planned.out
     assert save(lab, directory, "--temporary-keys").status == 2
+    assert "is inside" in save(lab, next(lab.nodes[0].directory.rglob("jetstream")) / "backups").err
 
     done = save(lab, directory)
     assert (done.status, folders_in(directory)) == (1, [])
@@ -141,6 +142,16 @@ def test_missing_access_makes_it_incomplete_and_secrets_are_encrypted(
     jwts = {each.id: backup.read(each.jwt).decode() for each in backup.manifest.accounts if each.jwt}
     assert jwts[lab.keys.users[0].key] == lab.keys.users[0].jwt
     assert "encrypted to 1 recipient" in doctor("backup", "inspect", directory).out
+
+
+def test_the_commands_of_the_page(start: Callable[..., Lab], tmp_path: Path, documented: Documented) -> None:
+    lab, directory, passphrase = start(nodes=1, user_accounts=1), tmp_path / "backups", tmp_path / "passphrase"
+    passphrase.write_text("four words are enough\n")
+    names = {"/var/backups/symphony": directory, "/root/backup-passphrase": passphrase}
+    documented.run("backup save", tmp_path, names=names, more=[*save_words(lab, directory)[3:], "--yes"])
+    assert "encrypted to a passphrase" in documented.run("backup inspect", tmp_path, names=names).out
+    assert "match" in documented.run("backup verify", tmp_path, names=names).out
+    assert len(decrypt_identity(open_backup(directory), "four words are enough")) == 2
 
 
 @pytest.mark.parametrize("version", NATS)
@@ -253,4 +264,5 @@ def test_the_loss_of_the_leader_during_a_snapshot(start: Callable[..., Lab], tmp
     asyncio.run(lose_a_single_copy())
     done = save(lab, directory, *KEYS, "--json")
     assert (done.status, done.report["whole"]) == (1, False)
-    assert "single" in json.dumps(done.report["missing"])
+    # the offline mirrors in memory have nothing to save
+    assert [each["stream"] for each in done.report["missing"]] == ["single"]
