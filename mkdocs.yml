@@ -47,6 +47,7 @@ nav:
   - Repair and maintain:
       - Repairs: repairs.md
       - Room for more replicas: preflight.md
+      - Backups: backups.md
       - Maintenance: maintenance.md
       - How clusters lose data: keeping-data.md
   - Support bundles: bundles.md

@@ -45,6 +45,8 @@ RUN_BY = {
     "integration/test_probe_proxies.py": {"test_the_web_address_alone_leads_to_the_websocket": r"probe --url "},
     "integration/test_lab.py": {"test_the_commands_for_a_lab_with_tls": r"lab (up|break) "},
     "integration/test_every_command.py": {"test_the_commands_for_directories": r"--node (n1|node1) "},
+    "integration/test_backup_save.py": {"test_the_commands_of_the_page": r"backup (save|inspect|verify) /"},
+    "hosts/test_restore_on_hosts.py": {"test_a_backup_and_its_passphrase_bring_the_cluster_back": r"backup restore"},
     # these two need the files of a release: see packaging/README.md
     "integration/test_image.py": {"test_the_image_diagnoses_a_cluster_without_privileges": r"^docker "},
     "hosts/test_installation.py": {"test_the_file_and_the_package_work_on_a_node": r"^(scp|ssh|sudo apt) "},
