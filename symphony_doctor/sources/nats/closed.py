@@ -84,7 +84,8 @@ def connections(connz: Connz) -> list[ClientConnection]:
                     is_websocket=each.type == "websocket",
                     program=_hash(f"{each.lang} {each.name}") if each.has_connect else 0,
                     user=_hash(each.jwt) if each.jwt else 0,
-                    is_doctor=each.name == OWN_NAME,
+                    # also "symphony-doctor repair": a backup ends many connections after the same time
+                    is_doctor=each.name.partition(" ")[0] == OWN_NAME,
                 )
             )
     return found

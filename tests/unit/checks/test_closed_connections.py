@@ -202,6 +202,7 @@ def test_clients_behind_a_page_of_health_checks_are_read_once() -> None:
 
 def test_the_doctors_own_connections_cause_no_further_request() -> None:
     assert history(page(range(20), name="symphony-doctor")) == ()
+    assert history(page(range(20), name="symphony-doctor repair")) == ()
 
 
 def test_a_failed_request_makes_the_connections_unknown() -> None:
