@@ -48,6 +48,7 @@ from symphony_doctor.steps.surroundings import Access, Surroundings, completed
 CONFIGURATION: Final = ("symphony.config", "nats.config")
 
 _DOCTOR: Final = "symphony-doctor"
+_ONLY_DIAGNOSIS: Final = frozenset({"--log", "--url"})
 _HOST: Final = r"\w[\w.-]*"
 """A name that ssh and scp cannot misread. OpenSSH before 9.6 hands it to a shell if there is a ProxyCommand."""
 
@@ -344,9 +345,23 @@ class _Pass:
         if step.command == "join":
             # its arguments name the nodes; an account is the system account of another identity
             options = (*access.tls, *(own if step.account is not None else access.credentials))
-        elif step.command in {"fix", "backup"} and own:
+        elif step.command == "fix" and own:
             options = (*options, "--repair-creds", own[1])
+        elif step.command == "backup":
+            is_symphony = step.account is not None and step.account == self._renderer.cluster.symphony_account
+            login = ("--repair-creds", own[1]) if own else () if is_symphony else ("--temporary-keys",)
+            options = (*login, *_without(options, _ONLY_DIAGNOSIS))
         return Command((_DOCTOR, step.command, *step.arguments, *options), account=step.account)
+
+
+def _without(options: tuple[str, ...], names: frozenset[str]) -> Iterator[str]:
+    """Yield the arguments without the options in ``names`` and their values."""
+    words = iter(options)
+    for word in words:
+        if word in names:
+            next(words, None)
+        else:
+            yield word
 
 
 def _permitted(steps: Iterable[AnyStep]) -> Iterator[AnyStep]:
