@@ -1,0 +1,51 @@
+"""Streams that a restore has closed, and has not opened again."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import Cluster, EvidenceEntry, Finding, Gap, Iterator, Kind, Remedy, Severity, check, known
+
+from ..common.streams import subject_of
+from ..remedies.commands import show
+
+_CLOSED = '"_symphony_doctor.closed.'
+"""The beginning of the only subject of a closed stream, as JSON."""
+
+
+@check("JS035", name="restore-unfinished", severity=Severity.ERROR, needs=(Kind.STREAMS,))
+def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The doctor began to restore a stream, and did not finish: the stream accepts no messages.
+
+    What it means: `symphony-doctor backup restore` was interrupted, or it failed. The stream does not have its
+    subjects, so publishers get no response. It may have only a part of its messages.
+
+    How it is seen: the subject of the stream begins with _symphony_doctor.closed. The doctor sets it while it restores
+    or replaces a stream.
+
+    What else it could be: a doctor that is restoring the stream right now.
+
+    By hand: run the same `symphony-doctor backup restore` again. Do not change the subjects yourself.
+
+    Verify: `nats stream info STREAM` shows the former subjects.
+    """
+    _, gaps = known(cluster, lambda node: node.streams)
+    yield from gaps
+    for stream in cluster.streams:
+        if not any(path == "subjects.0" and value.startswith(_CLOSED) for path, value in stream.config.settings):
+            continue
+        yield Finding(
+            title=f"The restore of stream {stream.name} is not finished",
+            detail="The stream accepts no messages, and may have only a part of its data.",
+            subject=subject_of(stream),
+            nodes=(),
+            evidence=tuple(
+                EvidenceEntry(node, "subjects of the stream", "its own subjects", stream.config.shown["subjects.0"])
+                for node in sorted(stream.listed_by or stream.directories)[:1]
+            ),
+            remedies=(
+                Remedy(
+                    "Run the same symphony-doctor backup restore again, unless it is still running. It continues where "
+                    "it stopped",
+                    (show("stream", "info", name=stream.name),),
+                ),
+            ),
+        )
