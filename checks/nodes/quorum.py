@@ -159,7 +159,8 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: a node that is restarting; use --wait to check again later. Without system-account
     credentials, it could also be a firewall between the doctor and the node.
 
-    By hand: start the node. If its host does not respond, check the host and the network.
+    By hand: start the node. If its host does not respond, check the host and the network. If it is permanently lost,
+    use `symphony-doctor remove-node NODE`.
 
     Verify: `nats server list` shows every node.
     """
@@ -257,7 +258,7 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: a node will be added or removed soon.
 
-    By hand: add a node, or remove one as the specification describes.
+    By hand: add a node with `symphony-doctor join`, or remove one with `symphony-doctor remove-node NODE`.
 
     Verify: `nats server list` shows an odd number.
     """
@@ -279,5 +280,11 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
             EvidenceEntry(node.name, "", "an odd number of nodes", f"found in: {', '.join(node.known_from)}")
             for node in cluster.nodes
         ),
-        remedies=(Remedy(f"Add or remove a node, so that the cluster has {size - 1} or {size + 1}", (LIST_SERVERS,)),),
+        remedies=(
+            Remedy(
+                f"Add or remove a node, so that the cluster has {size - 1} or {size + 1}"
+                + (". Use symphony-doctor join or remove-node" if tolerates else ""),
+                (LIST_SERVERS,),
+            ),
+        ),
     )

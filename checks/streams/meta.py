@@ -224,7 +224,8 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     name remains as a peer.
 
     By hand: make sure that the server will not return under that name. Then remove the peer; this needs a meta leader.
-    If you remove a running server, it deletes its own data.
+    If you remove a running server, it deletes its own data. `symphony-doctor remove-node NAME` also corrects replica
+    counts and routes.
 
     Verify: `nats server report jetstream` lists only the nodes of the cluster.
     """
