@@ -15,6 +15,8 @@ contents:
   - {src: completion.zsh, dst: /usr/share/zsh/site-functions/_symphony-doctor, packager: rpm}
   - {src: symphony-doctor.service, dst: /usr/lib/systemd/system/symphony-doctor.service}
   - {src: symphony-doctor.timer, dst: /usr/lib/systemd/system/symphony-doctor.timer}
+  - {src: symphony-doctor-backup.service, dst: /usr/lib/systemd/system/symphony-doctor-backup.service}
+  - {src: symphony-doctor-backup.timer, dst: /usr/lib/systemd/system/symphony-doctor-backup.timer}
   - {src: LICENSE, dst: /usr/share/doc/symphony-doctor/copyright}
   - {src: default, dst: /etc/default/symphony-doctor, type: config|noreplace}
 rpm:

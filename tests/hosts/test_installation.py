@@ -36,6 +36,7 @@ def test_the_file_and_the_package_work_on_a_node(documented: Documented, tmp_pat
 
         assert __version__ in node2.sh("/usr/bin/symphony-doctor version").out
         assert node2.sh("systemctl is-enabled symphony-doctor.timer", check=False).out == "disabled\n"
+        assert node2.sh("systemctl is-enabled symphony-doctor-backup.timer", check=False).out == "disabled\n"
         done = node2.sh(f"mkdir -p {Path(METRICS).parent}; systemctl start symphony-doctor; cat {METRICS}")
         assert 'symphony_doctor_healthy{cluster="symphony-cluster"} 1' in done.out
         node2.sh("apt purge --yes symphony-doctor; test ! -e /usr/bin/symphony-doctor")

@@ -67,3 +67,10 @@ def test_the_service_writes_the_textfile_with_options_that_there_are() -> None:
     assert rest == []
     assert values["format_"] == "prometheus"
     assert str(Path(values["output"]).parent) in service["ReadWritePaths"].replace("-/", "/").split()
+
+
+def test_the_packages_contain_every_unit() -> None:
+    recipe = (UNITS.parents[1] / "packaging/linux/nfpm.yaml").read_text()
+    names = [path.name for path in UNITS.iterdir()]
+    assert [name for name in names if f"{{src: {name}, dst: /usr/lib/systemd/system/{name}}}" not in recipe] == []
+    assert "scripts" not in recipe, "installing enables nothing"
