@@ -34,7 +34,19 @@ def _command(one: Site, name: str, *more: str) -> list[str]:
     nodes = [word for node in one.lab.nodes for word in ("--node", str(node.directory))]
     service = f"{PROGRAM} lab {{action}} {{directory}} --dir {one.root}"
     access = ["--creds", str(one.lab.system_credentials), "--temporary-keys", "--journal", str(one.root / "journal")]
-    return [str(PROGRAM), "remove-node", name, *nodes, "--service", service, *access, "--allow-pause", "--yes", *more]
+    return [
+        str(PROGRAM),
+        "remove-node",
+        name,
+        *nodes,
+        "--service",
+        service,
+        *access,
+        "--timeout=30s",
+        "--allow-pause",
+        "--yes",
+        *more,
+    ]
 
 
 async def _place(one: Site, server: str, *names: data.Name) -> None:

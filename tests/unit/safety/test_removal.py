@@ -9,7 +9,6 @@ from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, HeldStream
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamState
-from symphony_doctor.model.server import Running
 from symphony_doctor.reports.removal import balancer_advice, plan_text
 from symphony_doctor.safety.removal import Removal, Treatment, Unready, is_known, plan_removal
 from symphony_doctor.testing import changed, healthy
@@ -72,8 +71,9 @@ def test_three_nodes_must_remain() -> None:
 
 def test_another_node_that_is_down_is_refused_at_once() -> None:
     cluster = healthy(5)
-    assert isinstance(running := cluster.nodes[1].running, Seen)
-    down: Running = replace(running.value, up=False)
+    running = cluster.nodes[1].running
+    assert isinstance(running, Seen)
+    down = replace(running.value, up=False)
     refusal = _refusal(changed(cluster, "node2", running=Seen(down, "port")), "node5")
     assert ("node2" in refusal.reason, isinstance(refusal, Unready)) == (True, False)
 
