@@ -95,6 +95,7 @@ class Restarter:
         glance: Diagnoser | None = None,
     ) -> None:
         self._glance = glance or rediagnose
+        self._reporting: set[str] = set()
         self.shells, self.rediagnose, self.tell, self.mover = shells, rediagnose, tell, mover
         self.consent, self.within, self.elections = Consent(), WITHIN, ELECTION
         self.note: Callable[[str, Phase], None] = lambda _name, _phase: None
@@ -107,6 +108,7 @@ class Restarter:
     async def diagnose(self) -> Diagnosis:
         """Diagnose the cluster, and keep the result in ``seen``."""
         self.seen = await self.rediagnose()
+        self._reporting.update(node.name for node in self.cluster.nodes if isinstance(node.jetstream, Seen))
         return self.seen
 
     async def in_turn(self, names: Iterable[str], command: str = "", *, begun: Collection[str] = ()) -> None:
@@ -184,7 +186,12 @@ class Restarter:
             is_doubtful = is_stop and isinstance(cluster.earlier, Missing) and Copies(cluster).doubtful
             is_behind = is_stop and any(each.behind for each in stop.unavailable)
             is_electing = _is_electing(cluster, gate.objections((name,), operation), stop)
-            is_passing = (is_electing and waited < self.elections) or (is_behind and waited < _CATCH_UP)
+            # one request to a server that has responded before can fail
+            is_missed = any(
+                each.is_up and each.name in self._reporting and isinstance(each.jetstream, Missing)
+                for each in cluster.nodes
+            )
+            is_passing = ((is_electing or is_missed) and waited < self.elections) or (is_behind and waited < _CATCH_UP)
             # consent to the unknown does not cover what a moment later is known
             is_open = bool(found) or self.consent.unknown
             if not (is_doubtful or (is_open and (stop.needs_second_sample or is_passing))):

@@ -172,3 +172,21 @@ def test_a_stalled_replica_gets_a_new_leader_once(monkeypatch: pytest.MonkeyPatc
     restarter = Restarter(lambda _: {}, rediagnose, lambda _: None, mover=mover)
     assert asyncio.run(restarter.recover("node2", (report, cache(1500))))
     assert moves == [Lead("node1", USER, ("node3",), "CACHE")]
+
+
+def test_the_gate_asks_again_if_a_server_fails_to_respond_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("symphony_doctor.workflows.second_sample._KEEPS_UP", 0.0)
+    samples = [healthy(), changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS)), healthy()]
+    assert left(samples[1], "node2", Consent()) == {Ground.UNKNOWN}
+    report = diagnose((), healthy())
+
+    async def rediagnose() -> tuple[Report, Cluster]:
+        return report, samples.pop(0)
+
+    async def scenario() -> object:
+        restarter = Restarter(lambda _: {}, rediagnose, lambda _: None)
+        await restarter.diagnose()
+        await restarter.diagnose()
+        return await restarter.gate("node2", Operation.RESTART)
+
+    assert (asyncio.run(scenario()), samples) == ((), [])
