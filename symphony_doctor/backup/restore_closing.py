@@ -15,7 +15,8 @@ Config = dict[str, Any]
 
 _RESTORING: Final = "symphony-doctor.restoring"
 _REPLACING: Final = "symphony-doctor.replacing"
-_CLOSED: Final = "_symphony_doctor.closed"
+_OWN_SUBJECTS: Final = "_symphony_doctor."
+_CLOSED: Final = f"{_OWN_SUBJECTS}closed"
 
 
 def for_restore(config: Mapping[str, Any], backup: str) -> Config:
@@ -28,7 +29,9 @@ def for_restore(config: Mapping[str, Any], backup: str) -> Config:
 
 def restoring(config: Mapping[str, Any]) -> str:
     """Return the backup from which a stream is being restored; empty for any other stream."""
-    return str((config.get("metadata") or {}).get(_RESTORING, ""))
+    # a client that updates the stream can keep the mark, and give it subjects
+    is_closed = all(each.startswith(_OWN_SUBJECTS) for each in config.get("subjects") or ())
+    return str((config.get("metadata") or {}).get(_RESTORING, "")) if is_closed else ""
 
 
 def for_replacement(config: Mapping[str, Any]) -> Config:
@@ -45,7 +48,7 @@ def for_replacement(config: Mapping[str, Any]) -> Config:
 
 def is_replacing(config: Mapping[str, Any]) -> bool:
     """Tell whether a stream was closed for its replacement."""
-    return _REPLACING in (config.get("metadata") or {})
+    return _REPLACING in (config.get("metadata") or {}) and config.get("subjects") == [f"{_CLOSED}.{config['name']}"]
 
 
 def reopened(config: Mapping[str, Any]) -> Config:
@@ -55,6 +58,7 @@ def reopened(config: Mapping[str, Any]) -> Config:
         kept = dict(json.loads(metadata.pop(_REPLACING)))
     except (KeyError, ValueError, TypeError):
         return dict(config)
+    kept = kept if is_replacing(config) else {}
     return {
         **config,
         **{key: kept[key] for key in ("subjects", "subject_transform") if key in kept},

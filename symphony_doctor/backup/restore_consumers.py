@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from nats.aio.client import Client
 
+from symphony_doctor.backup.restore_requests import Info, consumer_info
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
 from symphony_doctor.safety.ledger import ConsumerCopy, Position
 
-_NO_CONSUMER: Final = 10014
 _ASSIGNED: Final = 20.0
 """Seconds in which a cluster assigns the consumers of an archive. It confirms the restore before that."""
 
@@ -48,7 +48,7 @@ async def restore_consumers(
     expected, notes = [], []
     for consumer in saved.consumers:
         subject, floor = f"{saved.name}.{consumer.name}", min(consumer.acknowledged, last)
-        info = await _info(client, subject) if consumer.name in names else None
+        info = await _assigned(client, saved.name, consumer.name) if consumer.name in names else None
         if info is not None and (saved.method == "definition" or info["delivered"]["stream_seq"] <= last):
             # the archive of a cluster has only the acknowledgement floor from NATS 2.15 on
             position = Position(floor, consumer.deliveries) if saved.method == "snapshot" else _START
@@ -76,24 +76,12 @@ async def _names(client: Client, stream: str) -> set[str]:
             return names
 
 
-async def _info(client: Client, subject: str) -> dict[str, Any] | None:
-    """Return CONSUMER.INFO from the leader; ``None`` if the consumer does not exist."""
-    until = time.monotonic() + _ANSWER
-    while True:
-        try:
-            info = await ask_jetstream(client, f"CONSUMER.INFO.{subject}", {})
-        except RequestFailed as error:
-            if error.code != _NO_CONSUMER or time.monotonic() > until - _ANSWER + _ASSIGNED:
-                if error.code == _NO_CONSUMER:
-                    return None
-                raise
-        else:
-            # until the election, the response has the configuration and no state
-            if "cluster" not in info or (info["cluster"] or {}).get("leader"):
-                return info
-            if time.monotonic() > until:
-                raise RequestFailed(f"consumer {subject} has no leader")
+async def _assigned(client: Client, stream: str, name: str) -> Info | None:
+    """Return CONSUMER.INFO of a listed consumer. Its servers learn of it later than the meta leader."""
+    until = time.monotonic() + _ASSIGNED
+    while (info := await consumer_info(client, stream, name)) is None and time.monotonic() < until:  # noqa: ASYNC110
         await asyncio.sleep(_POLL)
+    return info
 
 
 async def _create(client: Client, stream: str, name: str, config: Mapping[str, Any]) -> dict[str, Any]:

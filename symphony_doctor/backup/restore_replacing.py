@@ -6,17 +6,17 @@ import asyncio
 import hashlib
 import json
 import os
-import time
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.backup.restore_closing import for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.backup.restore_plan import Action, StreamStep, is_empty
+from symphony_doctor.backup.restore_requests import NO_STREAM, Info, stream_info
 from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.backup_manifest import (
@@ -32,36 +32,14 @@ from symphony_doctor.remedies.files import synchronise, write_all, writing
 from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
 from symphony_doctor.sources.backups import reason_of
 
-Info = dict[str, Any]
-
-NOT_FOUND: Final = 10059
 _IN_FLIGHT: Final = 0.25
 """Seconds without a new message after which a closed stream has stored all that it accepted."""
 
-_ELECTION: Final = 30.0
 
-
-class NotConfirmed(DoctorError):  # noqa: N818 - named by what it is
-    """A stream has messages, and the operator has not confirmed its replacement."""
+class StreamInTheWay(DoctorError):  # noqa: N818 - named by what it is
+    """An existing stream must not be deleted: it has messages that nobody has given up, or cannot be examined."""
 
     exit_code = 1
-
-
-async def stream_info(client: Client, name: str) -> Info | None:
-    """Return STREAM.INFO from the leader; ``None`` if the stream does not exist. Raises ``RequestFailed``."""
-    until = time.monotonic() + _ELECTION
-    while True:
-        try:
-            info = await ask_jetstream(client, f"STREAM.INFO.{name}", {})
-        except RequestFailed as error:
-            if error.code != NOT_FOUND:
-                raise
-            return None
-        if "cluster" not in info or info["cluster"].get("leader"):
-            return info
-        if time.monotonic() > until:
-            raise RequestFailed(f"stream {name} has no leader")
-        await asyncio.sleep(_IN_FLIGHT)
 
 
 async def delete(client: Client, name: str) -> None:
@@ -69,7 +47,7 @@ async def delete(client: Client, name: str) -> None:
     try:
         await ask_jetstream(client, f"STREAM.DELETE.{name}", {})
     except RequestFailed as error:
-        if error.code != NOT_FOUND:
+        if error.code != NO_STREAM:
             raise
 
 
@@ -83,10 +61,14 @@ async def reopen(client: Client, name: str) -> None:
 async def make_way(client: Client, step: StreamStep, save: Callable[[], Awaitable[int]]) -> None:
     """Delete the stream that has the name of the saved one, if that is allowed now. ``save`` returns its last sequence.
 
-    Raises ``NotConfirmed`` or ``RequestFailed``. The stream then accepts messages as before.
+    Raises ``StreamInTheWay`` or ``RequestFailed``. The stream then accepts messages as before.
     """
     name = step.saved.name
-    info = await stream_info(client, name)
+    try:
+        info = await stream_info(client, name)
+    except RequestFailed as error:
+        advice = "Start the nodes that have it, or remove those that are lost"
+        raise StreamInTheWay(f"it exists, but no server can serve it ({error}). {advice}") from None
     if info is None:
         return
     if restoring(info["config"]):
@@ -99,7 +81,7 @@ async def make_way(client: Client, step: StreamStep, save: Callable[[], Awaitabl
         if may_fill or _is_empty(info):
             info = await _close(client, info)
         if not (may_fill or _is_empty(info)):
-            raise NotConfirmed(
+            raise StreamInTheWay(
                 f"a client has written to it since the plan. It has {info['state']['messages']:,} messages"
             )
         if info["state"]["last_seq"] or info["state"].get("consumer_count"):

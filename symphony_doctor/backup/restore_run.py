@@ -25,7 +25,7 @@ from symphony_doctor.backup.restore_plan import (
     StreamStep,
     is_original,
 )
-from symphony_doctor.backup.restore_replacing import NotConfirmed, make_way, reopen, save_replaced
+from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, reopen, save_replaced
 from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
 from symphony_doctor.errors import DoctorError, JournalError
@@ -200,6 +200,8 @@ class Restore(Struct):
             if not loaded:
                 continue
             differences = await ledger.compare(Record(account, tuple(each.expected for each in loaded)), {})
+            # a client that declares its stream can have opened it; ``_open`` sets and compares the configuration
+            differences = [each for each in differences if each.kind is not Kind.CONFIGURATION or each.consumer]
             for each in differences:
                 if each.stream:
                     self._fail(self.plan.label((account, each.stream)), each.text)
@@ -239,9 +241,12 @@ class Restore(Struct):
                 if step.existing is not None or label in self.result.failed:
                     await make_way(client, step, save)
                 return await loader.load(step.saved, step.replicas, lambda: make_way(client, step, save))
-        except NotConfirmed as error:
-            self._fail(label, error)
+        except StreamInTheWay as error:
             del left[name]
+            if step.saved.method == "definition" and step.existing is None:
+                self.result.notes.append(f"Stream {label}: a client has created this mirror meanwhile.")
+            else:
+                self._fail(label, error)
         except FAILURES as error:
             self._fail(label, error)
         return None

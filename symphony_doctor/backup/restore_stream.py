@@ -15,10 +15,12 @@ from symphony_doctor.backup.memory_streams import replay
 from symphony_doctor.backup.restore_closing import Config, for_restore
 from symphony_doctor.backup.restore_consumers import restore_consumers
 from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, backup_id
-from symphony_doctor.backup.restore_replacing import Info, stream_info
+from symphony_doctor.backup.restore_requests import Info, stream_info
+from symphony_doctor.backup.restore_room import consumer_replicas
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.remedies.connection import Connection
 from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
-from symphony_doctor.remedies.scaling import is_settled
+from symphony_doctor.remedies.scaling import is_settled, scale
 from symphony_doctor.remedies.stream_backup import send_archive, start_restore
 from symphony_doctor.safety.ledger import StreamCopy
 from symphony_doctor.sources.backups import Backup, reason_of
@@ -27,6 +29,9 @@ SUBJECTS: Final = ("$JS.API.>", "$JS.SNAPSHOT.>", "$JS.ACK.>", "_symphony_doctor
 """The subjects that a restore publishes to."""
 
 _NAME_IN_USE: Final = frozenset({10058, 10130})
+_LIMITS_OF_TIER: Final = frozenset({10002, 10027, 10028, 10047, 10113, 10120, 10122})
+"""Errors of an account that has no tier for one replica, or no room in it."""
+
 _ATTEMPTS: Final = 10
 """A name can be taken by a client, or for 5 s by a restore that the server has not given up yet."""
 
@@ -67,20 +72,38 @@ class Loader(Struct, frozen=True):
         """Restore a stream, closed. ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``."""
         config = {**saved.config, "num_replicas": replicas}
         closed = for_restore(config, backup_id(self.backup.manifest))
-        state = (await self._upload_when_free(saved, closed, make_way))["state"]
+        first = self._first_replicas(saved, replicas)
+        try:
+            state = (await self._upload_when_free(saved, {**closed, "num_replicas": first}, make_way))["state"]
+        except RequestFailed as error:
+            if first == replicas or error.code not in _LIMITS_OF_TIER:
+                raise
+            first = replicas
+            state = (await self._upload_when_free(saved, closed, make_way))["state"]
         if difference := next(_differences(saved, state), ""):
             raise RequestFailed(difference)
-        info = await self._settled(saved.name, replicas)
+        info = await self._settled(saved.name, first)
         last = max(state["last_seq"], info["state"]["last_seq"])
         consumers, notes = await restore_consumers(
             self.client, saved, in_archive=state.get("consumer_count", 0), last=last
         )
+        if first != replicas:
+            await scale(Connection(self.client), saved.name, replicas)
         counts = dict.fromkeys(state, 0) if saved.method == "definition" else state
         # the server has added its defaults to the configuration
         stored = {**info["config"], "num_replicas": replicas}
-        messages, first = counts["messages"], counts["first_seq"]
-        expected = StreamCopy(saved.name, stored, "", messages, first, counts["last_seq"], "", (), {}, tuple(consumers))
+        messages, start = counts["messages"], counts["first_seq"]
+        expected = StreamCopy(saved.name, stored, "", messages, start, counts["last_seq"], "", (), {}, tuple(consumers))
         return Loaded(saved, config, expected, state["messages"], last, info.get("ts") or info["created"], tuple(notes))
+
+    def _first_replicas(self, saved: SavedStream, replicas: int) -> int:
+        """Return the replicas with which an archive is uploaded.
+
+        Before 2.15 an empty replica can win an election during the upload. The server that receives the archive then
+        crashes (jetstream_cluster.go, ``monitorStream``). So it starts alone, and the others copy from it.
+        """
+        is_safe = self.version >= NEW_ARCHIVES or saved.method != "snapshot"
+        return replicas if is_safe or consumer_replicas(saved) > 1 else 1
 
     async def _upload_when_free(
         self, saved: SavedStream, config: Config, make_way: Callable[[], Awaitable[None]]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -63,6 +64,7 @@ _FORMING: Final = 30.0
 """Seconds in which new nodes elect a leader and find each other."""
 
 _REPORT_EVERY: Final = 5.0
+_ESTIMATE_FROM: Final = 0.02
 _NOT_A_TERMINAL: Final = "Not a terminal, so nothing was changed; use --yes to apply the plan"
 
 
@@ -127,7 +129,8 @@ async def restore(
         if options.dry_run:
             return await _restore(backup, jwts, selection, cluster, access, request.seconds, options, journal, dialogue)
         journal.prepare()
-        with locked([journal.directory]):
+        # the nodes' directories keep another doctor from restarting them meanwhile
+        with locked([journal.directory, *(each for each in access.directories.values() if os.access(each, os.W_OK))]):
             return await _restore(backup, jwts, selection, cluster, access, request.seconds, options, journal, dialogue)
     except RepairRefused as error:
         raise InputError(str(error)) from None
@@ -253,8 +256,8 @@ class _Progress:
         self._told, (total, count) = now, self._all
         # opening a stream takes about as long as sending a megabyte
         share = (min(self._bytes, total) + self._streams * 2**20) / (total + count * 2**20)
-        left = (now - self._began) * (1 - share) / max(share, 1e-6)
-        self._tell(f"{self._streams} of {plural(count, 'stream')}, {size_words(self._bytes)}; about {left:,.0f} s left")
+        left = f"; about {(now - self._began) * (1 - share) / share:,.0f} s left" if share > _ESTIMATE_FROM else ""
+        self._tell(f"{self._streams} of {plural(count, 'stream')}, {size_words(self._bytes)}{left}")
 
 
 async def restore_node(
