@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from nats.aio.client import Client
 
-from symphony_doctor.backup.restore_requests import Info, consumer_info
+from symphony_doctor.backup.restore_requests import Info, consumer_info, list_names
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
 from symphony_doctor.safety.ledger import ConsumerCopy, Position
@@ -40,8 +40,8 @@ async def restore_consumers(
     """
     if not saved.consumers:
         return [], []
-    until = time.monotonic() + _ASSIGNED
-    while len(names := await _names(client, saved.name)) < in_archive and time.monotonic() < until:
+    until, listing = time.monotonic() + _ASSIGNED, f"CONSUMER.NAMES.{saved.name}"
+    while len(names := await list_names(client, listing, "consumers")) < in_archive and time.monotonic() < until:
         if names >= {each.name for each in saved.consumers}:
             break
         await asyncio.sleep(_POLL)
@@ -64,16 +64,6 @@ async def restore_consumers(
         if config != consumer.config:
             notes.append(f"consumer {consumer.name} keeps its position through opt_start_seq {config['opt_start_seq']}")
     return expected, notes
-
-
-async def _names(client: Client, stream: str) -> set[str]:
-    names: set[str] = set()
-    while True:
-        page = await ask_jetstream(client, f"CONSUMER.NAMES.{stream}", {"offset": len(names)})
-        count = len(names)
-        names.update(page.get("consumers") or ())
-        if len(names) == count or len(names) >= page.get("total", 0):
-            return names
 
 
 async def _assigned(client: Client, stream: str, name: str) -> Info | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Mapping
-from itertools import count
 from typing import Final
 
 from msgspec import Struct
@@ -24,12 +23,13 @@ class History(Struct, frozen=True):
     """Earlier restores of one backup.
 
     ``streams`` has the server's time at which each stream was complete. ``unfinished`` are those of calls that were
-    interrupted or failed.
+    interrupted or failed. ``begun`` are those whose names were free when their upload began, which has not ended.
     """
 
     streams: Mapping[Key, str] = {}
     unfinished: frozenset[Key] = frozenset()
     accounts: frozenset[str] = frozenset()
+    begun: frozenset[Key] = frozenset()
 
     @classmethod
     def read(cls, entries: Iterable[Entry], backup: str) -> History:
@@ -37,8 +37,11 @@ class History(Struct, frozen=True):
         streams: dict[Key, str] = {}
         unfinished: set[Key] = set()
         accounts: set[str] = set()
+        begun: set[Key] = set()
         for entry in entries:
             values = entry.parameters
+            if entry.action == STREAM:
+                (begun.add if entry.phase == journals.PLANNED else begun.discard)((values["account"], values["stream"]))
             if values.get("backup") != backup or entry.phase != journals.DONE:
                 continue
             if entry.action == STREAM:
@@ -49,7 +52,7 @@ class History(Struct, frozen=True):
                 accounts.add(values["account"])
             elif entry.action == RESTORE:
                 unfinished.clear()
-        return cls(streams, frozenset(unfinished), frozenset(accounts))
+        return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun))
 
 
 class Recorder:
@@ -60,11 +63,11 @@ class Recorder:
         self.plan = secrets.token_hex(3)
         self._backup = backup
         self._cluster = cluster
-        self._numbers = count(1)
+        self._numbers: dict[tuple[str, str], int] = {}
 
     def entry(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> Entry:
-        """Return the entry of the next step. All entries of the whole restore have one step."""
-        step = f"{self.plan}-{0 if action == RESTORE else next(self._numbers)}"
+        """Return an entry. Those with the same action and title belong to one step."""
+        step = f"{self.plan}-{self._numbers.setdefault((action, title), len(self._numbers) + 1)}"
         parameters = {"backup": self._backup, **values}
         return Entry(journals.now(), step, phase, action, title, "", "", parameters, words=words, cluster=self._cluster)
 

@@ -160,7 +160,9 @@ def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[Sa
     for name in selection.streams:
         count = sum(each.name == name for each in streams)
         if not count:
-            raise UsageError(f"--stream: the backup has no stream {name}" + (" in that account" if keys else ""))
+            bucket = next((each.name for each in streams if each.name in {f"KV_{name}", f"OBJ_{name}"}), "")
+            hint = f". The stream of that bucket is {bucket}" if bucket else ""
+            raise UsageError(f"--stream: the backup has no stream {name}{' in that account' if keys else ''}{hint}")
         if count > 1 and not keys:
             raise UsageError(f"--stream: {count} accounts have a stream {name}. Select one with --account")
     streams = [each for each in streams if each.name in selection.streams]
@@ -387,6 +389,8 @@ def _possible(
         reason = obstacles[key[0]]
         if needs_new_server(step.saved, version):
             reason = "It was saved by NATS 2.15 or later, and older servers cannot read it. Upgrade the nodes"
+        if restoring(step.saved.config):
+            reason = "It was saved during an unfinished restore. Use an earlier backup"
         if reason and step.action is not Action.KEEP:
             found[key] = replace(step, action=Action.REFUSE, reason=reason)
     wanted = [each.saved for each in found.values() if each.action.changes]

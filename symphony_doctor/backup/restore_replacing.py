@@ -17,6 +17,7 @@ from nats.aio.client import Client
 from symphony_doctor.backup.restore_closing import for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.backup.restore_plan import Action, StreamStep, is_empty
 from symphony_doctor.backup.restore_requests import NO_STREAM, Info, stream_info
+from symphony_doctor.backup.saving import usable_space
 from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.backup_manifest import (
@@ -28,6 +29,7 @@ from symphony_doctor.formats.backup_manifest import (
     checksum_of,
     write_manifest,
 )
+from symphony_doctor.model.sizes import size_words
 from symphony_doctor.remedies.files import synchronise, write_all, writing
 from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
 from symphony_doctor.sources.backups import reason_of
@@ -67,7 +69,7 @@ async def make_way(client: Client, step: StreamStep, save: Callable[[], Awaitabl
     try:
         info = await stream_info(client, name)
     except RequestFailed as error:
-        advice = "Start the nodes that have it, or remove those that are lost"
+        advice = "Start the nodes that have it, or delete it with `nats stream rm`"
         raise StreamInTheWay(f"it exists, but no server can serve it ({error}). {advice}") from None
     if info is None:
         return
@@ -124,6 +126,13 @@ async def save_replaced(client: Client, origin: Manifest, saved: SavedStream, fo
     """Save a closed stream as a backup of its own, with the configuration that it had. Raises ``RequestFailed``."""
     began = datetime.now(UTC)
     try:
+        info = await stream_info(client, saved.name)
+        # the journal is often on the disk of the server's store
+        if info is not None and (size := info["state"]["bytes"]) > (free := usable_space(folder)):
+            raise RequestFailed(
+                f"the existing stream needs {size_words(size)} in {folder.parent}, which has {size_words(free)}. "
+                "Use --journal DIR on another disk"
+            )
         copy = await save_stream(client, saved.account, saved.name, folder, "stream")
         copy = replace(copy, config=reopened(copy.config))
         await asyncio.to_thread(_sync, folder, copy)

@@ -45,11 +45,23 @@ async def _from_leader(client: Client, subject: str, absent: int, title: str) ->
                 raise
             return None
         # until the election, a response has the configuration and no state
-        if not info.get("cluster") or info["cluster"].get("leader"):
+        group = info.get("cluster") or {}
+        if group.get("leader") or not (group.get("name") or group.get("replicas")):
             return info
         if time.monotonic() > until:
             raise RequestFailed(f"{title} has no leader")
         await asyncio.sleep(_POLL)
+
+
+async def list_names(client: Client, subject: str, key: str) -> set[str]:
+    """Return all pages of STREAM.NAMES or CONSUMER.NAMES, which the meta leader has. Raises ``RequestFailed``."""
+    names: set[str] = set()
+    while True:
+        page = await ask_jetstream(client, subject, {"offset": len(names)})
+        count = len(names)
+        names.update(page.get(key) or ())
+        if len(names) == count or len(names) >= page.get("total", 0):
+            return names
 
 
 async def stream_info(client: Client, name: str) -> Info | None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 from typing import Final, TypeVar
@@ -25,7 +26,8 @@ from symphony_doctor.backup.restore_plan import (
     StreamStep,
     is_original,
 )
-from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, reopen, save_replaced
+from symphony_doctor.backup.restore_replacing import StreamInTheWay, delete, make_way, reopen, save_replaced
+from symphony_doctor.backup.restore_requests import list_names
 from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
 from symphony_doctor.errors import DoctorError, JournalError
@@ -61,6 +63,8 @@ LOGIN_LASTS: Final = 7 * 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires."""
 
 _ANSWER: Final = 10.0
+_CREATED: Final = 1.0
+"""Seconds within which a server has created a stream that is assigned to it."""
 
 
 class Result(Struct):
@@ -84,6 +88,8 @@ class Restore(Struct):
     system: Client
     recorder: Recorder
     advance: Callable[[int, int], None]
+    begun: set[Key]
+    """the streams whose upload this or an earlier call has begun"""
     result: Result = field(default_factory=Result)
     _last: dict[Key, int] = {}
     _copies: Iterator[int] = field(default_factory=lambda: count(1))
@@ -194,8 +200,13 @@ class Restore(Struct):
         for _ in range(_ATTEMPTS):
             if not left or not client.is_connected:
                 return
+            taken = await self._take_stock(client, account, left)
             loaded = [
-                each for each in await asyncio.gather(*(self._load(client, left, name) for name in [*left])) if each
+                each
+                for each in await asyncio.gather(
+                    *(self._load(client, left, name, is_taken=name in taken) for name in [*left])
+                )
+                if each
             ]
             if not loaded:
                 continue
@@ -216,6 +227,35 @@ class Restore(Struct):
             for done in whole:
                 del left[done.saved.name]
 
+    async def _take_stock(self, client: Client, account: str, names: Collection[str]) -> set[str]:
+        """Return the names that existing streams have, and record the others as begun.
+
+        An upload that was given up can leave its name assigned, without a stream on any server (jetstream_cluster.go,
+        ``processStreamAssignmentResults``). Such a name of an earlier upload is freed here.
+        """
+        taken = (await list_names(client, "STREAM.NAMES", "streams")).intersection(names)
+        if suspects := {each for each in taken if (account, each) in self.begun}:
+            await asyncio.sleep(_CREATED)
+            subject, nodes = f"$SYS.REQ.ACCOUNT.{account}.JSZ", len(self.cluster.nodes)
+            answers = await Connection(self.system, _ANSWER, _ANSWER).ask_all(subject, b'{"streams":true}', nodes)
+            details = (json.loads(each).get("data") or {} for each in answers)
+            held = {each["name"] for detail in details for each in detail.get("stream_detail") or ()}
+            if len(answers) == nodes:
+                await asyncio.gather(*(delete(client, each) for each in suspects - held))
+                taken -= suspects - held
+        self._begin([(account, each) for each in names if each not in taken])
+        return taken
+
+    def _begin(self, keys: Sequence[Key]) -> None:
+        def entry(key: Key) -> journals.Entry:
+            title = f"Restore stream {self.plan.label(key)}"
+            return self.recorder.entry(
+                restore_history.STREAM, title, phase=journals.PLANNED, account=key[0], stream=key[1]
+            )
+
+        self.recorder.journal.append(*map(entry, keys))
+        self.begun.update(keys)
+
     def _entry(self, loaded: Loaded) -> journals.Entry:
         account, name = loaded.saved.key
         title, words = f"Restore stream {self.plan.label((account, name))}", f"{loaded.messages:,} messages"
@@ -223,7 +263,7 @@ class Restore(Struct):
             restore_history.STREAM, title, words=words, account=account, stream=name, complete=loaded.at
         )
 
-    async def _load(self, client: Client, left: dict[str, StreamStep], name: str) -> Loaded | None:
+    async def _load(self, client: Client, left: dict[str, StreamStep], name: str, *, is_taken: bool) -> Loaded | None:
         """Restore one stream, closed. After a failure that would repeat, remove it from ``left``."""
         step, label = left[name], self.plan.label(left[name].saved.key)
 
@@ -238,8 +278,9 @@ class Restore(Struct):
         try:
             async with self._large if step.saved.bytes > _LARGE else self._streams:
                 # the server checks the limits before the name, and would count the existing stream too
-                if step.existing is not None or label in self.result.failed:
+                if is_taken:
                     await make_way(client, step, save)
+                    self._begin([step.saved.key])
                 return await loader.load(step.saved, step.replicas, lambda: make_way(client, step, save))
         except StreamInTheWay as error:
             del left[name]

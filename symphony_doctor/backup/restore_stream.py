@@ -12,7 +12,7 @@ from msgspec import Struct
 from nats.aio.client import Client
 
 from symphony_doctor.backup.memory_streams import replay
-from symphony_doctor.backup.restore_closing import Config, for_restore
+from symphony_doctor.backup.restore_closing import Config, for_restore, reopened
 from symphony_doctor.backup.restore_consumers import restore_consumers
 from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, backup_id
 from symphony_doctor.backup.restore_requests import Info, stream_info
@@ -70,7 +70,7 @@ class Loader(Struct, frozen=True):
 
     async def load(self, saved: SavedStream, replicas: int, make_way: Callable[[], Awaitable[None]]) -> Loaded:
         """Restore a stream, closed. ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``."""
-        config = {**saved.config, "num_replicas": replicas}
+        config = {**reopened(saved.config), "num_replicas": replicas}
         closed = for_restore(config, backup_id(self.backup.manifest))
         first = self._first_replicas(saved, replicas)
         try:

@@ -43,7 +43,7 @@ def plan_lines(backup: Backup, plan: RestorePlan) -> Iterator[str]:
     if unconfirmed := [each for each in plan.streams if each.action is Action.UNCONFIRMED]:
         yield f"Skip {plural(len(unconfirmed), 'existing stream')}:"
         yield from _grouped((plan.label(each.saved.key), each.reason) for each in unconfirmed)
-        yield "To save and then replace them, add:"
+        yield f"To save and then replace {'it' if len(unconfirmed) == 1 else 'them'}, add:"
         yield f"  {' '.join(dict.fromkeys(confirmation(each.word) for each in unconfirmed))}"
 
 
@@ -59,8 +59,8 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
         yield f"Give {plural(len(fewer), 'stream')} fewer replicas:"
         yield from _grouped((f"{plan.label(each.saved.key)} ({each.replicas})", each.reason) for each in fewer)
     for action, title in (
-        (Action.REPLACE_EMPTY, "Replace {} without messages:"),
-        (Action.REPLACE, "Save, then replace {} with {:,} messages:"),
+        (Action.REPLACE_EMPTY, "Of these, replace {} without messages:"),
+        (Action.REPLACE, "Of these, save and then replace {} with {:,} messages:"),
         (Action.KEEP, "Keep {}:"),
     ):
         if chosen := [each for each in plan.streams if each.action is action]:
@@ -78,6 +78,8 @@ def result_lines(plan: RestorePlan, result: Result) -> Iterator[str]:
     yield from result.notes
     for key, folders in result.copies.items():
         yield from (f"The replaced stream {plan.label(key)} is saved in {each}" for each in folders)
+    if result.copies:
+        yield "To go back, give such a folder to `symphony-doctor backup restore`."
     if result.failed:
         yield "Failed:"
         yield from _grouped(result.failed.items())

@@ -8,6 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,7 +35,7 @@ from symphony_doctor.backup.restore_run import LOGIN_LASTS, Restore, Result
 from symphony_doctor.backup.restore_text import document, plan_lines, result_lines
 from symphony_doctor.console.prompts import ask, confirm, confirm_by_name
 from symphony_doctor.errors import InputError
-from symphony_doctor.formats.backup_manifest import BadBackupError, SavedFile
+from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedFile
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
@@ -54,7 +55,7 @@ from symphony_doctor.remedies.step_io import connect
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.reports._words import one_line
 from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.sources.backups import Backup
+from symphony_doctor.sources.backups import Backup, whole_backups
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.repair import cluster_title, print_message
@@ -211,7 +212,8 @@ async def _restore(
             keys.clients(future, endpoints, LOGIN_LASTS) as clients,
         ):
             recorder, progress = Recorder(journal, name, keys.name), _Progress(plan, dialogue.tell)
-            result = await Restore(backup, plan, future, clients, system, recorder, progress.advance).carry_out()
+            run = Restore(backup, plan, future, clients, system, recorder, progress.advance, set(history.begun))
+            result = await run.carry_out()
         dialogue.show(result_lines(plan, result))
     content = document(backup, plan, result)
     dialogue.finish(content)
@@ -269,11 +271,10 @@ async def restore_node(
     dialogue: Dialogue,
 ) -> int:
     """Write the configuration of the node of a shell to its directory, and return the exit status."""
-    manifest, node = backup.manifest, saved_node(backup, shell.name)
+    manifest = backup.manifest
     if manifest.identity is None:
-        raise InputError(
-            f"{backup.folder} was saved without the identity. Restore symphony.config and nats.config from another copy"
-        )
+        raise InputError(f"{backup.folder} was saved without the identity. {_other_identity(backup)}")
+    node = saved_node(backup, shell.name)
     system = (each.jwt for each in manifest.accounts if each.id == manifest.system_account and each.jwt)
     require_intact(backup, [manifest.identity.file, *system])
     steps = await plan_files(backup, node, decrypt_identity(backup, secret()), shell)
@@ -293,11 +294,22 @@ async def restore_node(
                 restore_history.NODE, f"Restore the configuration of {node.name}", words=f"in {shell.directory}"
             )
         is_applied = True
-    if is_applied or not is_needed:
+    if options.dry_run:
+        dialogue.show(["This is a dry run. Nothing was changed."])
+    elif is_applied or not is_needed:
         dialogue.show(_next_lines(steps, shell, backup.folder))
     files = [{"path": shell.path(each.path), "origin": each.origin, "existing": each.state.value} for each in steps]
     dialogue.finish({"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files})
     return 0 if is_applied or not is_needed or (options.dry_run and is_allowed) else 1
+
+
+def _other_identity(backup: Backup) -> str:
+    """Return where the identity is that a backup lacks."""
+    with suppress(OSError):
+        for other in whole_backups(backup.folder.parent):
+            if other.manifest.identity is not None and other.manifest.operators == backup.manifest.operators:
+                return f"The newest backup with it is {other.folder}. Use that folder for this command"
+    return "Restore symphony.config and nats.config from another copy"
 
 
 def _file_lines(steps: Iterable[FileStep], shell: NodeShell, suffix: str) -> Iterator[str]:
@@ -313,9 +325,12 @@ def _file_lines(steps: Iterable[FileStep], shell: NodeShell, suffix: str) -> Ite
 
 def _next_lines(steps: Iterable[FileStep], shell: NodeShell, folder: Path) -> Iterator[str]:
     yield f"The configuration of {shell.name} is restored."
+    yield "The files belong to the owner of the directory. That must be the user of the service."
     if outside := [each for each in steps if each.is_outside]:
         yield "These files were outside its directory. Check their paths, then copy them:"
         yield from (f"  {shell_line('cp', '-pi', '--', shell.path(each.path), each.origin)}" for each in outside)
     yield "If any node still has its data, do not start this one: use `symphony-doctor join`."
     yield "If all nodes are new, start Symphony on each, then run on one of them:"
-    yield f"  {shell_line('symphony-doctor', 'backup', 'restore', str(folder), '--temporary-keys')}"
+    # the newest backup can be another one than that with the identity
+    directory = folder.parent if WHOLE_NAME.fullmatch(folder.name) else folder
+    yield f"  {shell_line('symphony-doctor', 'backup', 'restore', str(directory), '--temporary-keys')}"

@@ -34,7 +34,7 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
 from symphony_doctor.remedies.connection import Connection
 from symphony_doctor.remedies.jetstream_requests import ask_jetstream
-from symphony_doctor.remedies.ledger import Ledger
+from symphony_doctor.remedies.ledger import Ledger, Servers
 from symphony_doctor.reports._words import one_line
 from symphony_doctor.safety.ledger import Kind, Record
 from symphony_doctor.sources.backups import Backup
@@ -42,7 +42,10 @@ from symphony_doctor.sources.backups import Backup
 _STARTS: Final = 120.0
 _ANSWER: Final = 10.0
 _MOST_SERVERS: Final = 5
-_AT_ONCE: Final = 8
+_ACCOUNTS: Final = tuple(f"A{each}" for each in range(8))
+"""Each restores one stream at a time, so that equal names of several tenants do not meet."""
+
+_SYSTEM: Final = "SYS"
 _SMALL: Final = 16 * 1024 * 1024
 _UNLIMITED: Final = 2**60
 
@@ -87,17 +90,20 @@ async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _
     with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as name:
         _require_space(Path(name), streams)
         async with _servers(Path(name), count) as clients:
-            found = clients[0].connected_server_version
+            servers = Servers(Connection(system := clients.pop(_SYSTEM), _ANSWER, _ANSWER), count)
+            found = system.connected_server_version
             version = (found.major or 0, found.minor or 0)
             text = f"{found.major}.{found.minor}.{found.patch}"
             if any(needs_new_server(each, version) for each in streams):
                 raise InputError(f"the backup needs nats-server 2.15 or later for the restore test; found {text}")
 
-            async def work(client: Client, waiting: list[SavedStream]) -> None:
+            async def work(account: str, waiting: list[SavedStream]) -> None:
                 while waiting:
                     saved = waiting.pop()
                     try:
-                        messages = await _try(Loader(client, backup, version, advance), saved)
+                        messages = await _try(
+                            Loader(clients[account], backup, version, advance), saved, account, servers
+                        )
                     except FAILURES as error:
                         failed[saved.key] = str(error) or "no response"
                     else:
@@ -105,8 +111,8 @@ async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _
                         counts[1] += len(saved.consumers)
 
             small = [each for each in streams if each.bytes <= _SMALL]
-            await asyncio.gather(*(work(client, small) for client in clients))
-            await work(clients[0], [each for each in streams if each.bytes > _SMALL])
+            await asyncio.gather(*(work(account, small) for account in clients))
+            await work(_ACCOUNTS[0], [each for each in streams if each.bytes > _SMALL])
     return Trial(text, len(streams) - len(failed), counts[0], counts[1], failed)
 
 
@@ -119,14 +125,15 @@ def _require_space(folder: Path, streams: Sequence[SavedStream]) -> None:
         )
 
 
-async def _try(loader: Loader, saved: SavedStream) -> int:
+async def _try(loader: Loader, saved: SavedStream, account: str, servers: Servers) -> int:
     """Restore one stream, and return its messages. Raises one of ``FAILURES``."""
     # the temporary servers have no tags
     saved = replace(saved, config={key: value for key, value in saved.config.items() if key != "placement"})
     remove = partial(delete, loader.client, saved.name)
     try:
         loaded = await loader.load(saved, max(1, consumer_replicas(saved)), remove)
-        differences = await Ledger(Connection(loader.client, _ANSWER)).compare(Record("", (loaded.expected,)), {})
+        ledger = Ledger(Connection(loader.client, _ANSWER), servers)
+        differences = await ledger.compare(Record(account, (loaded.expected,)), {})
         if differences := [each for each in differences if each.kind is not Kind.FULL]:
             raise InputError(differences[0].text)
     finally:
@@ -135,8 +142,8 @@ async def _try(loader: Loader, saved: SavedStream) -> int:
 
 
 @asynccontextmanager
-async def _servers(root: Path, count: int) -> AsyncIterator[list[Client]]:
-    """Start servers that only this process can log in to. Yield clients, each in an account of its own."""
+async def _servers(root: Path, count: int) -> AsyncIterator[dict[str, Client]]:
+    """Start servers that only this process can log in to. Yield a client of each account."""
     password, started = secrets.token_hex(16), []
     async with AsyncExitStack() as stack:
         try:
@@ -148,11 +155,11 @@ async def _servers(root: Path, count: int) -> AsyncIterator[list[Client]]:
                 path.write_text(json.dumps(_config(root / str(at), at, ports, password), indent=1))
                 command = (str(binary), "-c", str(path))
                 started.append(processes.start(command, directory=root, output=root / "output", detached=False))
-            clients = [Client() for _ in range(_AT_ONCE)]
-            for at, client in enumerate(clients):
-                await control.until(partial(_connect, client, ports[0], f"u{at}", password, started), within=_STARTS)
+            clients = {each: Client() for each in (*_ACCOUNTS, _SYSTEM)}
+            for account, client in clients.items():
+                await control.until(partial(_connect, client, ports[0], account, password, started), within=_STARTS)
                 stack.push_async_callback(client.close)
-                await ask_jetstream(client, "INFO", {}, seconds=_STARTS)
+            await ask_jetstream(clients[_ACCOUNTS[0]], "INFO", {}, seconds=_STARTS)
             yield clients
         except LabError as error:
             raise InputError(f"cannot start a temporary server for the restore test: {error}") from None
@@ -174,9 +181,10 @@ def _config(store: Path, at: int, ports: Sequence[int], password: str) -> dict[s
         "listen": f"{HOST}:{ports[at]}",
         "max_payload": 64 * 1024 * 1024,
         "jetstream": {"store_dir": str(store), "max_file": _UNLIMITED, "max_mem": _UNLIMITED},
+        "system_account": _SYSTEM,
         "accounts": {
-            f"A{each}": {"jetstream": True, "users": [{"user": f"u{each}", "password": password}]}
-            for each in range(_AT_ONCE)
+            each: {"jetstream": each != _SYSTEM, "users": [{"user": each, "password": password}]}
+            for each in (*_ACCOUNTS, _SYSTEM)
         },
         **({"cluster": cluster} if len(routes) > 1 else {}),
     }
