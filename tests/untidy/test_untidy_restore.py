@@ -8,6 +8,7 @@ import shutil
 import signal
 from pathlib import Path
 
+import pyrage
 import pytest
 
 from tests.integration.program import PROGRAM
@@ -27,7 +28,7 @@ _PHASES = (
     ("alice", "$JS.API.STREAM.UPDATE.ORDERS"),
     ("alice", "$JS.API.STREAM.UPDATE.ALL"),
 )
-"""The requests at which a restore is killed: accounts, start, upload, consumers, opening, and the streams that follow."""
+"""The requests at which a restore is killed: accounts, start, upload, consumers, opening, and sources."""
 
 
 def _backup(one: Site, *words: str | Path) -> list[str]:
@@ -60,12 +61,12 @@ def _rewind(one: Site, before: dict[Name, StreamRecord]) -> None:
             consumer.acknowledged = set(range(1, floor + 1))
 
 
-async def _replace_nodes(one: Site, backups: Path, passphrase: Path, server: Path) -> None:
+async def _replace_nodes(one: Site, backups: Path, key: Path, server: Path) -> None:
     lab = one.lab
     await lab.stop()
     for node in commands.NODES:
         shutil.rmtree(one.root / node)
-        words = ("restore-node", backups, node, one.root / node, "--passphrase-file", passphrase)
+        words = ("restore-node", backups, node, one.root / node, "--key", key)
         assert (await commands.run(_backup(one, *words))).status == 0
     lab.state.server = str(server)
     lab.save()
@@ -107,10 +108,10 @@ def test_new_nodes_get_all_that_was_acknowledged(
         async with site.running(tmp_path / "lab", nodes=3, server=old_server) as one:
             async with clients.busy(one):
                 before = copy.deepcopy(one.records)
-                words = ("save", backups, "--passphrase-file", passphrase, *_access(one, *commands.NODES))
+                words = ("save", backups, "--recipient", str(identity.to_public()), *_access(one, *commands.NODES))
                 assert (await commands.run(_backup(one, *words))).status == 0
             _rewind(one, before)
-            await _replace_nodes(one, backups, passphrase, new_server)
+            await _replace_nodes(one, backups, key, new_server)
 
             restore = _backup(one, "restore", backups, *_access(one, "node1"))
             for account, subject in _PHASES if is_killed else ():
@@ -124,7 +125,7 @@ def test_new_nodes_get_all_that_was_acknowledged(
             assert (again.status, again.output.splitlines()[-1]) == (0, "Nothing to restore.")
             assert await (audit.after_change(one) if is_killed else audit.audit(one)) == []
 
-    backups, passphrase = tmp_path / "backups", tmp_path / "passphrase"
-    passphrase.write_text("correct horse battery staple\n")
+    backups, key, identity = tmp_path / "backups", tmp_path / "age.key", pyrage.x25519.Identity.generate()
+    key.write_text(f"{identity}\n")
     old_server, new_server = server_of(saved_by), server_of(restored_on)
     asyncio.run(scenario())
