@@ -41,14 +41,15 @@ def hold(docker: Daemon, directory: Path, name: str, *options: str) -> str:
     return f"docker://{name}/opt/symphony"
 
 
+_SKIPPED = {"K8004", "K8006", "SY003"}
+"""Only containers skip these: Docker has neither disruption budgets nor Services, and the host's modes are unknown."""
+
+
 def verdict(done: Done) -> dict[str, Any]:
     return {
         "status": done.status,
         "findings": sorted((each["code"], each["title"], each["nodes"]) for each in done.report["findings"]),
-        # Docker has neither disruption budgets nor Services, so only containers skip these two checks
-        "checks": [
-            (each["code"], each["status"]) for each in done.report["checks"] if each["code"] not in {"K8004", "K8006"}
-        ],
+        "checks": [(each["code"], each["status"]) for each in done.report["checks"] if each["code"] not in _SKIPPED],
         "coverage": done.report["summary"]["coverage"],
     }
 

@@ -93,6 +93,9 @@ def test_the_verdict_is_that_of_this_machine(*, sudo: bool, remote: Host, tree: 
     there = run(remote, *behind(remote, tree, *NODES), *(["--sudo"] if sudo else []))
 
     assert here.codes >= {"AC001"}
+    if verdict(there) != verdict(here):
+        # the missing JWT counts as new for two minutes, which may have ended between the runs
+        here = run(remote, *nodes(tree, *NODES))
     assert verdict(there) == verdict(here)
     assert there.status == here.status == 1
     assert there.err == ""

@@ -208,7 +208,9 @@ def test_a_check_that_never_returns_is_left_behind(monkeypatch: pytest.MonkeyPat
     assert good.result.status is Status.FAILED
 
 
-def test_a_check_that_works_for_ever_is_left_behind() -> None:
+def test_a_check_that_works_for_ever_is_left_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+    # on a busy machine, the limit by the clock would come first
+    monkeypatch.setattr("symphony_doctor.engine.isolation.PATIENCE", 600)
     stopped = False
 
     def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
