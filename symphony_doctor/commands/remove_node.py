@@ -32,7 +32,7 @@ from symphony_doctor.sources.request import Request
     multiple=True,
     metavar="NAME",
     shell_complete=complete_nodes,
-    help="Confirm the loss of the data that only the node NAME has, which is down.",
+    help="Confirm the loss of data that the removal of the node NAME causes.",
 )
 @click.option("--allow-pause", is_flag=True, help="Accept that streams with 1 or 2 replicas pause with their node.")
 @click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")

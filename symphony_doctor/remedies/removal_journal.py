@@ -33,7 +33,7 @@ class Progress(Struct, frozen=True):
 
 
 class RemovalJournal:
-    """The entries for the removal of one node. ``identity`` tells clusters apart, and ``title`` names this one.
+    """The entries for the removal of one node. ``identity`` distinguishes clusters, and ``title`` names this one.
 
     Only the edits of files have an entry ``began``, so `fix undo` offers no other step.
     """

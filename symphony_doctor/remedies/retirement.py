@@ -8,7 +8,7 @@ from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 
 
 async def retire(shell: NodeShell) -> str:
-    """Stop a node that is down for good, and disable its start. Return what was done; empty if no way is known.
+    """Stop and disable the service of a node that is down. Return the result; empty if it cannot be disabled.
 
     Raises ``NodeFailed``.
     """

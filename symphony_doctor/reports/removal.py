@@ -135,7 +135,7 @@ def balancer_advice(cluster: Cluster, node: Node | None, name: str) -> tuple[str
     return found or (f"Remove {name} from the load balancer (UI, WebSocket and client ports) and from DNS.",)
 
 
-def restore_advice(removal: Removal) -> Iterator[str]:
+def restore_advice(removal: Removal, backups: str) -> Iterator[str]:
     """Yield for each account with lost streams a sentence, and in a second line the command that restores them."""
     lost: dict[str, list[str]] = {}
     for each in removal.lost:
@@ -143,8 +143,8 @@ def restore_advice(removal: Removal) -> Iterator[str]:
             lost.setdefault(each.account, []).append(each.stream)
     for account, names in lost.items():
         options = (f"--account={account}", *(f"--stream={each}" for each in names))
-        command = shell_line("symphony-doctor", "backup", "restore", "DIR", *options)
-        yield f"Restore {one_line(first_few(names, _NAMED))} from your backup in DIR:\n{command}"
+        command = shell_line("symphony-doctor", "backup", "restore", backups, *options)
+        yield f"Restore {one_line(first_few(names, _NAMED))} from your backup:\n{command}"
 
 
 def _advice_lines(advice: str) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The plan for the removal of a node, derived from one snapshot, so that it holds only what is still to do."""
+"""The plan for the removal of a node, derived from one snapshot, so that it has only the remaining steps."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ from symphony_doctor.model.quorum import absent_members, has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import mark_in
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.safety.ledger import Record
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 from symphony_doctor.safety.preflight import Change, Room, Shortage, StreamUse, preflight
-from symphony_doctor.safety.scaling import obstacle
+from symphony_doctor.safety.scaling import is_staged, obstacle
 
 TOLERANT: Final = 3
 """The fewest nodes or replicas that keep a quorum when one of them stops."""
@@ -36,7 +37,7 @@ Key = tuple[str, str]
 
 
 class Unready(Refusal, frozen=True):
-    """A refusal that an election causes too, so that it can pass by itself."""
+    """A refusal that an election causes too, so that it can pass with time."""
 
 
 class Treatment(StrEnum):
@@ -78,7 +79,7 @@ class StreamPlan(Struct, frozen=True):
 
 
 class Removal(Struct, frozen=True):
-    """What is left to do. ``node`` is the doctor's name of the node, ``server`` its server name and ``peer`` its id.
+    """The remaining steps. ``node`` is the node's name, ``server`` its server name and ``peer`` its id.
 
     ``routes`` are pairs of a remaining node and an address in its nats.config. ``unread`` are the remaining nodes whose
     server has such a route and whose file was not read. ``restarts`` are the nodes that need one for their routes.
@@ -156,7 +157,7 @@ def plan_removal(
 ) -> Removal | Refusal:
     """Plan the removal of a node, or of a peer that is no longer a node.
 
-    ``has_access`` tells whether the streams of an account can be changed. ``addresses`` are route addresses that an
+    ``has_access`` returns whether the streams of an account can be changed. ``addresses`` are route addresses that an
     earlier call has found for the node.
     """
     node = find_node(cluster, name, addresses)
@@ -203,6 +204,28 @@ def plan_removal(
         restarts=tuple(each.name for each in others if each.name in running),
         lost=lost,
         doubts=tuple(dict.fromkeys(each.missing.why for each in risks if isinstance(each, PossibleLoss))),
+    )
+
+
+def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Record]) -> tuple[str, ...]:
+    """Return the consumers with a lasting position that the removal of the peer can delete, as ``STREAM > NAME``.
+
+    Before 2.15, a server deletes each consumer without a durable name that has a replica on the removed peer. The
+    ``records`` have only the consumers with such a name.
+    """
+    versions = [each.server.value.version for each in cluster.nodes if isinstance(each.server, Seen)]
+    if not removal.is_peer or all(map(is_staged, versions)):
+        return ()
+    named = {(record.account, s.name, each.name) for record in records for s in record.streams for each in s.consumers}
+    exposed = {(s.account, s.name) for s in removal.streams if s.treatment not in {Treatment.KEEP, Treatment.MOVE}}
+    states = (each.jetstream.value for each in cluster.nodes if isinstance(each.jetstream, Seen))
+    return tuple(
+        f"{each.stream} > {each.name}"
+        for state in states
+        for each in state.consumers
+        if each.is_durable
+        and (each.account, each.stream) in exposed
+        and (each.account, each.stream, each.name) not in named
     )
 
 

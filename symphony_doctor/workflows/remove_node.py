@@ -30,7 +30,7 @@ from symphony_doctor.remedies.remote_lock import locked_remotely
 from symphony_doctor.remedies.removal_journal import RemovalJournal
 from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.retirement import retire
-from symphony_doctor.remedies.step_io import ELECTION, StepIO
+from symphony_doctor.remedies.step_io import StepIO
 from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text, restore_advice
 from symphony_doctor.safety.gate import Consent, Gate, Ground
@@ -39,6 +39,7 @@ from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.removal import (
     Removal,
     Unready,
+    deleted_consumers,
     dropped_routes,
     find_node,
     former_nodes,
@@ -100,7 +101,7 @@ class NodeRemoval:
         await self._survey()
         try:
             await self._start_interrupted()
-            removal = await self._plan(ELECTION if not self._book.is_continued else _SETTLES)
+            removal = await self._plan()
             if removal.is_done and not self._book.is_continued:
                 return Result(self._name, Status.REMOVED, removal, advice=tuple(self._advice))
             self._tell(plan_text(removal, controls=self._controls(removal)) + "\n")
@@ -157,12 +158,12 @@ class NodeRemoval:
         self._cluster = await observe(self._setting.request, self._setting.known)
         return self._cluster
 
-    async def _plan(self, patience: float = _SETTLES, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
+    async def _plan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
         """Plan from the last observation, and from new ones during an election or ``until`` a change shows.
 
         Raises ``RepairRefused``.
         """
-        end = time.monotonic() + patience
+        end, is_told = time.monotonic() + _SETTLES, False
         while True:
             has_access = partial(self._access.can, cluster=self._cluster)
             found = plan_removal(self._cluster, self._name, has_access, self._addresses)
@@ -172,6 +173,9 @@ class NodeRemoval:
                 return replace(found, doubts=()) if self._book.progress.is_emptied else found
             if isinstance(found, Refusal) and (is_over or not isinstance(found, Unready)):
                 raise RepairRefused(found.reason)
+            if isinstance(found, Refusal) and not is_told:
+                is_told = True
+                self._tell(f"Waiting up to {_SETTLES:g} s: {found.reason.partition('. `')[0]}")
             await asyncio.sleep(1)
             await self._observe()
 
@@ -297,6 +301,12 @@ class NodeRemoval:
         self._records = self._book.records() if self._book.progress.records else ()
         if not self._records:
             self._records = await self._work(removal).record()
+            exposed = deleted_consumers(self._cluster, removal, self._records)
+            if exposed and self._name not in self._options.confirmed:
+                raise RepairRefused(
+                    f"These consumers have no durable name, so the removal can delete them: {first_few(exposed, 3)}.\n"
+                    f"Upgrade to nats-server 2.15 first, or accept the loss with {confirmation(self._name)}"
+                )
             self._book.update("streams recorded", records=self._book.keep(self._records))
 
     async def _compare(self) -> Removal:
@@ -333,7 +343,7 @@ class NodeRemoval:
         self._book.update(f"stop {name}", is_emptied=True)
         await restarter.control(name, Operation.STOP)
         await self._observe()
-        removal = await self._plan(ELECTION + _SETTLES, lambda found: not found.is_up)
+        removal = await self._plan(lambda found: not found.is_up)
         if removal.is_up:
             raise RepairFailed(f"{name} is still up. Specify the command that stops it with --service")
         return removal
@@ -356,7 +366,7 @@ class NodeRemoval:
             async with self._work(removal).system(step.access.publish if step.access else ()) as client:
                 await self._until_removed(step, client)
         self._is_out = True
-        self._advice += restore_advice(removal)
+        self._advice += restore_advice(removal, str(self._setting.request.backups or "DIR"))
         await self._leave_out({node.directory} if node is not None else set())
         return await self._replan(lambda found: not found.is_peer)
 

@@ -16,6 +16,7 @@ from symphony_doctor.lab import buckets, layout, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from tests.how_to import Documented
+from tests.untidy.reading import eventually
 
 from .conftest import PROGRAM, Doctor
 from .program import doctor as call
@@ -41,8 +42,14 @@ async def _single_copy(lab: Lab) -> str:
     async with lab.client("symphony") as client:
         config = {"name": "SINGLE", "subjects": ["single"], "storage": "memory", "num_replicas": 1}
         await buckets.request(client, "STREAM.CREATE.SINGLE", config, within=90)
-        for _ in range(3):
-            await client.request("single", b"kept", timeout=60)
+
+        async def publish() -> list[str]:
+            # a repetition doubles nothing, because each message has an id
+            for number in range(3):
+                await client.request("single", b"kept", timeout=30, headers={"Nats-Msg-Id": str(number)})
+            return []
+
+        assert await eventually(publish, 90, "SINGLE") == []
         return str((await buckets.request(client, "STREAM.INFO.SINGLE", within=90))["cluster"]["leader"])
 
 

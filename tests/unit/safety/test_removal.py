@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, HeldStream
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.reports.removal import balancer_advice, plan_text
-from symphony_doctor.safety.removal import Removal, Treatment, Unready, is_known, plan_removal
+from symphony_doctor.safety.removal import Removal, Treatment, Unready, deleted_consumers, is_known, plan_removal
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.judging import rebuilt
 from symphony_doctor.testing.parts import USER, stream_state
@@ -81,6 +81,22 @@ def test_another_node_that_is_down_is_refused_at_once() -> None:
 def test_a_server_that_does_not_list_its_streams_is_not_taken_for_empty() -> None:
     unknown = Missing.of(Reason.UNKNOWN, detail="its streams")
     assert isinstance(_refusal(changed(healthy(4), "node4", jetstream=unknown), "node4"), Unready)
+
+
+@pytest.mark.parametrize(("version", "expected"), [("2.12.8", ("KV_jobs > reader",)), ("2.15.1", ())])
+def test_older_servers_delete_a_consumer_without_a_durable_name(version: str, expected: tuple[str, ...]) -> None:
+    cluster = healthy(5)
+    server, state = cluster.nodes[0].server, cluster.nodes[0].jetstream
+    assert isinstance(server, Seen)
+    assert isinstance(state, Seen)
+    reader = Consumer(USER, "KV_jobs", "reader", "node1", 0, 0, 0, 0, True, False, 0.0, is_durable=True)  # noqa: FBT003
+    cluster = changed(
+        cluster,
+        "node1",
+        server=Seen(replace(server.value, version=version), "VARZ"),
+        jetstream=Seen(replace(state.value, consumers=(reader,)), "JSZ"),
+    )
+    assert deleted_consumers(cluster, _plan(cluster, "node5"), ()) == expected
 
 
 def test_a_part_of_a_name_is_not_a_node() -> None:
