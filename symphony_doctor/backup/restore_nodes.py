@@ -16,6 +16,7 @@ from symphony_doctor.formats.nats.jwt import JwtError, decode
 from symphony_doctor.formats.nats.jwt_change import issued_at
 from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.sources.backups import Backup
+from symphony_doctor.sources.remote.host import split_location
 
 OUTSIDE: Final = "restored-outside"
 """The folder for files that were not in the node's directory. The backup never chooses a path outside the target."""
@@ -95,8 +96,9 @@ async def plan_files(backup: Backup, node: SavedNode, secrets: Mapping[str, byte
         steps[path] = FileStep(path, file.origin, _state(await shell.read(shell.path(path)), content), content)
     # nats.config preloads the first JWT of the system account, which lacks the signing keys of later credentials
     system = next((each for each in backup.manifest.accounts if each.id == backup.manifest.system_account), None)
-    if system is not None and system.jwt is not None and node.resolver_directory:
-        origin, content = f"{node.resolver_directory}/{system.id}.jwt", backup.read(system.jwt).strip()
+    resolver = split_location(node.resolver_directory)[1]
+    if system is not None and system.jwt is not None and resolver:
+        origin, content = f"{resolver}/{system.id}.jwt", backup.read(system.jwt).strip()
         held = await shell.read(shell.path(path := target_path(node, origin)))
         state = _state(held, content)
         steps[path] = FileStep(path, origin, State.NEWER if held and _is_newer(held, content) else state, content)

@@ -269,6 +269,10 @@ def _account_step(situation: Situation, selection: Selection, key: str, *, is_in
         isinstance(each.resolver_accounts, Seen) and key in each.resolver_accounts.value for each in cluster.nodes
     )
     if held is not None and (jwt is None or (held.issued_at or 0) >= issued_at(jwt)):
+        # a node that got no copy of the system account's JWT has started with the older one of nats.config
+        is_same = jwt is not None and held.token_id == jwt.jti and held.issued_at == jwt.issued_at
+        if is_same and key == system_account(cluster) and _has_older(cluster, key, held.issued_at or 0):
+            return AccountStep(key, Action.REPLACE, "", jwt)
         return AccountStep(key, Action.KEEP)
     if jwt is None:
         return AccountStep(key, Action.REFUSE, "The backup does not contain its JWT")
@@ -287,6 +291,14 @@ def _account_step(situation: Situation, selection: Selection, key: str, *, is_in
         reason = "It was deleted after the backup. To restore it, use --deleted-accounts"
         return AccountStep(key, Action.UNCONFIRMED, reason)
     return AccountStep(key, Action.RESTORE, "It was deleted after the backup" if is_deleted else "", jwt)
+
+
+def _has_older(cluster: Cluster, key: str, issued: int) -> bool:
+    """Tell whether a running server has a JWT of an account from before a time."""
+    claims = (
+        each for node in cluster.nodes if isinstance(node.account_claims, Seen) for each in node.account_claims.value
+    )
+    return any(each.key == key and (each.token.issued_at or 0) < issued for each in claims)
 
 
 def _stream_step(situation: Situation, selection: Selection, saved: SavedStream) -> StreamStep:

@@ -155,8 +155,8 @@ def _sync(folder: Path, copy: SavedStream) -> None:
     for each in copy.files:
         with (folder / each.path).open("rb") as file:
             os.fsync(file.fileno())
-    for each in (folder.parent, folder.parent.parent):
-        synchronise(each)
+    for directory in (folder.parent, folder.parent.parent):
+        synchronise(directory)
 
 
 def _write(path: Path, content: bytes) -> None:

@@ -82,6 +82,8 @@ class Loader(Struct, frozen=True):
             state = (await self._upload_when_free(saved, closed, make_way))["state"]
         if difference := next(_differences(saved, state), ""):
             raise RequestFailed(difference)
+        if first < consumer_replicas(saved):
+            await scale(Connection(self.client), saved.name, first := replicas)
         info = await self._settled(saved.name, first)
         last = max(state["last_seq"], info["state"]["last_seq"])
         consumers, notes = await restore_consumers(
@@ -101,9 +103,12 @@ class Loader(Struct, frozen=True):
 
         Before 2.15 an empty replica can win an election during the upload. The server that receives the archive then
         crashes (jetstream_cluster.go, ``monitorStream``). So it starts alone, and the others copy from it.
+        Messages that are published again must not enter a Raft log either: a replica that restarts would apply them
+        without the transform of their subjects.
         """
-        is_safe = self.version >= NEW_ARCHIVES or saved.method != "snapshot"
-        return replicas if is_safe or consumer_replicas(saved) > 1 else 1
+        if self.version >= NEW_ARCHIVES or saved.method == "definition":
+            return replicas
+        return replicas if saved.method == "snapshot" and consumer_replicas(saved) > 1 else 1
 
     async def _upload_when_free(
         self, saved: SavedStream, config: Config, make_way: Callable[[], Awaitable[None]]

@@ -52,7 +52,8 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
         return f"  {first_few((plan.label(each.saved.key) for each in steps), 2)}"
 
     if restored := [each for each in plan.streams if each.action.changes]:
-        messages, size = sum(each.saved.messages for each in restored), sum(each.saved.bytes for each in restored)
+        archives = [each.saved for each in restored if each.saved.archive]
+        messages, size = sum(each.messages for each in archives), sum(each.bytes for each in archives)
         yield f"Restore {plural(len(restored), 'stream')} with {messages:,} messages ({size_words(size)}):"
         yield names(restored)
     if fewer := [each for each in restored if each.reason]:

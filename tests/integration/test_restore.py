@@ -77,7 +77,7 @@ class Saved:
         return folder
 
 
-def _doctor(*words: str | Path) -> Done:
+def _doctor(*words: object) -> Done:
     return asyncio.run(commands.run([str(PROGRAM), "backup", *map(str, words)]))
 
 
@@ -316,8 +316,8 @@ def test_the_files_of_a_node_replace_others_only_by_name(saved: Saved, tmp_path:
     target, original = tmp_path / "symphony", saved.lab.node("node2").directory
     target.mkdir()
     (target / "symphony.config").write_text("of the setup wizard")
-    words = ("restore-node", saved.backup.folder, "node2", target, "--passphrase-file", saved.passphrase, "--yes")
-    words += ("--journal", tmp_path / "journal")
+    options = ("--passphrase-file", saved.passphrase, "--yes", "--journal", tmp_path / "journal")
+    words = ("restore-node", saved.backup.folder, "node2", target, *options)
 
     assert _doctor(*words).status == 1
     assert [each.name for each in target.iterdir()] == ["symphony.config"]

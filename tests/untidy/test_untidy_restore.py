@@ -31,7 +31,7 @@ _PHASES = (
 """The requests at which a restore is killed: accounts, start, upload, consumers, opening, and sources."""
 
 
-def _backup(one: Site, *words: str | Path) -> list[str]:
+def _backup(one: Site, *words: object) -> list[str]:
     return [str(PROGRAM), "backup", *map(str, words), "--journal", str(one.root.parent / "journal"), "--yes"]
 
 
