@@ -102,7 +102,7 @@ async def _save(
     method: Literal["snapshot", "messages"] = "snapshot"
     with create(part := root / relative / "stream.part") as file:
         try:
-            head, kind, digest = await _receive(client, name, file, advance)
+            head, kind, digest = await _receive(client, before, file, advance)
             last = head["state"]["last_seq"]
         except RequestFailed as error:
             if _UNSUPPORTED not in str(error):
@@ -133,8 +133,11 @@ async def _save(
     )
 
 
-async def _receive(client: Client, name: str, file: BinaryIO, advance: Advance) -> tuple[dict[str, Any], str, str]:
+async def _receive(
+    client: Client, stream: LiveStream, file: BinaryIO, advance: Advance
+) -> tuple[dict[str, Any], str, str]:
     """Write the server's snapshot to a file. Return its ``config`` and ``state``, its file name, and its digest."""
+    name = stream.config["name"]
     digest, batch, size = hashlib.sha256(), list[bytes](), 0
     writing: asyncio.Future[None] | None = None
 
@@ -144,7 +147,7 @@ async def _receive(client: Client, name: str, file: BinaryIO, advance: Advance) 
             file.write(chunk)
 
     try:
-        async with snapshot(client, name) as (head, chunks):
+        async with snapshot(client, name, stream.info["state"]["bytes"]) as (head, chunks):
             async for chunk in chunks:
                 batch.append(chunk)
                 size += len(chunk)

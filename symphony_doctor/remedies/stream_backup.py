@@ -29,12 +29,15 @@ _BUSY: Final = 20.0
 
 
 @asynccontextmanager
-async def snapshot(client: Client, stream: str) -> AsyncIterator[tuple[dict[str, Any], AsyncIterator[bytes]]]:
+async def snapshot(
+    client: Client, stream: str, size: int = 0
+) -> AsyncIterator[tuple[dict[str, Any], AsyncIterator[bytes]]]:
     """Start a snapshot of a stream with its consumers. Raises ``RequestFailed``.
 
     Yield ``config`` and ``state``, which are the backup.json of ``nats backup``, and the chunks of the archive. Only a
-    standalone server or the leader of the stream responds.
+    standalone server or the leader of the stream responds. A stream with a large ``size`` gets larger chunks.
     """
+    chunk_size = max(_PART, min(4 * _PART, client.max_payload // 2, size // 16))
     try:
         until = time.monotonic() + _ANSWER
         while True:
@@ -42,7 +45,7 @@ async def snapshot(client: Client, stream: str) -> AsyncIterator[tuple[dict[str,
             inbox = client.new_inbox()
             parts = await client.subscribe(inbox)
             try:
-                body = {"deliver_subject": inbox, "chunk_size": _PART}
+                body = {"deliver_subject": inbox, "chunk_size": chunk_size}
                 try:
                     answer = await ask_jetstream(client, f"STREAM.SNAPSHOT.{stream}", body, seconds=0)
                 except RequestFailed as error:
