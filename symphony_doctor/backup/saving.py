@@ -16,6 +16,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.backup.folder import EarlierCopies, OpenFolder
 from symphony_doctor.backup.progress import Progress
+from symphony_doctor.backup.restore_closing import restoring
 from symphony_doctor.backup.save_plan import PlannedStream, SavePlan, is_definition
 from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
 from symphony_doctor.backup.stream_state import ELECTION, NOT_FOUND, LiveStream, read_pages, read_stream
@@ -42,6 +43,9 @@ SUBJECTS: Final = (
     "$JS.SNAPSHOT.ACK.>",
 )
 """The subjects that a backup publishes to. None of them changes a stream."""
+
+_CLOSED: Final = "_symphony_doctor."
+"""The subjects of a stream that lacks its own, and maybe its messages."""
 
 _ACCOUNTS: Final = 8
 _STREAMS: Final = 16
@@ -215,6 +219,8 @@ class StreamSaver:
                 raise
             self._keep_definition(account, name)
             return
+        if restoring(live.config) or any(each.startswith(_CLOSED) for each in live.config.get("subjects") or ()):
+            raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
         if live.config.get("mirror") and live.config.get("storage") == "memory":
             self.saved[account, name] = entry_of(account, live, live.info)
             return

@@ -18,6 +18,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.backup.identity import decrypt_identity
 from symphony_doctor.backup.memory_streams import replay
+from symphony_doctor.backup.restore_closing import for_restore
 from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.formats.backup_manifest import Manifest
 from symphony_doctor.lab import buckets
@@ -28,7 +29,7 @@ from tests.remedies.hosts import find_nats
 from tests.untidy import reading
 
 from .backups import PATIENCE, ask, restore_archive, save_words, signing_keys, stream_of
-from .program import Done, assert_clean, doctor
+from .program import Done, assert_clean, call, doctor
 from .servers import NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
@@ -142,6 +143,21 @@ def test_missing_access_makes_it_incomplete_and_secrets_are_encrypted(
     jwts = {each.id: backup.read(each.jwt).decode() for each in backup.manifest.accounts if each.jwt}
     assert jwts[lab.keys.users[0].key] == lab.keys.users[0].jwt
     assert "encrypted to 1 recipient" in doctor("backup", "inspect", directory).out
+
+
+def test_a_full_disk_and_a_closed_stream(
+    start: Callable[..., Lab], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lab, directory = start(nodes=1, user_accounts=1), tmp_path / "backups"
+    with monkeypatch.context() as patch:
+        patch.setattr("symphony_doctor.workflows.backup_save.usable_space", lambda _: 1000)
+        refused = call(*save_words(lab, directory, *KEYS))
+    assert (refused.returncode, [*directory.iterdir()]) == (1, [])
+    assert "the backup needs about" in refused.stderr
+
+    as_alice(lab, lambda client: ask(client, "STREAM.CREATE.half", for_restore({"name": "half"}, "a backup")))
+    done = save(lab, directory, *KEYS, "--json")
+    assert (done.status, [each["stream"] for each in done.report["missing"]]) == (1, ["half"])
 
 
 def test_the_commands_of_the_page(start: Callable[..., Lab], tmp_path: Path, documented: Documented) -> None:
