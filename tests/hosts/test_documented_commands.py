@@ -75,3 +75,24 @@ def test_the_service_writes_the_metrics(lab: HostLab, documented: Documented) ->
     node1.sh("systemctl is-active symphony-doctor.timer; systemctl disable --now symphony-doctor.timer")
     done = node1.sh(f"systemctl start symphony-doctor; cat {METRICS}")
     assert 'symphony_doctor_healthy{cluster="symphony-cluster"} 1' in done.out
+
+
+def test_the_service_saves_a_backup(lab: HostLab, documented: Documented) -> None:
+    node1, inventory = lab["node1"], "/root/.config/symphony-doctor.toml"
+    for unit in (ROOT / "docs/systemd").glob("*-backup.*"):
+        node1.write(f"/etc/systemd/system/{unit.name}", unit.read_text())
+    node1.write("/etc/systemd/system/symphony-doctor-backup.service.d/test.conf", "[Service]\nPrivateTmp=no\n")
+    node1.write("/etc/default/symphony-doctor", (ROOT / "packaging/linux/default").read_text())
+    node1.write(inventory, 'backups = "/var/backups/nightly"\n')
+    look = f"run --inventory {inventory} --select BK001 --json"
+    lab.set_system_seed(is_there=True)
+    try:
+        node1.sh("systemctl daemon-reload")
+        assert node1.doctor(look).codes == {"BK001"}
+        for command in documented:
+            node1.sh(f"{command} || {{ journalctl --unit symphony-doctor-backup --output cat; false; }}")
+        node1.sh("systemctl is-active symphony-doctor-backup.timer")
+        assert node1.doctor(look).check("BK001")["status"] == "passed"
+    finally:
+        lab.set_system_seed(is_there=False)
+        node1.sh(f"systemctl disable --now symphony-doctor-backup.timer; rm {inventory}", check=False)
