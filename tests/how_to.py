@@ -52,6 +52,7 @@ RUN_BY = {
     "hosts/test_installation.py": {"test_the_file_and_the_package_work_on_a_node": r"^(scp|ssh|sudo apt) "},
     "hosts/test_probe_on_hosts.py": {"test_all_nodes_are_probed_from_one_host": r"^symphony-doctor probe\b"},
     "hosts/test_documented_commands.py": {
+        "test_the_service_saves_a_backup": r"^systemctl .*symphony-doctor-backup",
         "test_the_service_writes_the_metrics": r"^(cp docs/systemd|systemctl )",
         "test_every_command_succeeds_on_a_healthy_cluster": r"(^|/)symphony-doctor (?!join)",
     },
