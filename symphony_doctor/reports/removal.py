@@ -92,7 +92,7 @@ def _streams(what: str, streams: Sequence[StreamPlan]) -> list[str]:
     if not streams:
         return []
     size = size_words(sum(each.size for each in streams))
-    names = first_few(dict.fromkeys(cut_middle(each.name, 40) for each in streams), _NAMED)
+    names = first_few([cut_middle(each.name, 40) for each in streams], _NAMED)
     return [f"{what}: {plural(len(streams), 'stream')} of {size} ({names})."]
 
 
@@ -156,7 +156,7 @@ def _advice_lines(advice: str) -> Iterator[str]:
 
 def result_text(result: Result) -> str:
     """Return the last lines of a call. The verdict is the last one."""
-    lines = [_wrapped(each) for each in result.problems]
+    lines = [*([""] if result.problems and result.removal else []), *map(_wrapped, result.problems)]
     if result.advice:
         lines += ["", "Left for you:", *(line for each in result.advice for line in _advice_lines(each)), ""]
     compared = f" {plural(result.compared, 'stream')} compared: no difference." if result.compared else ""

@@ -120,6 +120,9 @@ class NodeRemoval:
                 problems = await self._carry_out()
             except FAILURES as error:
                 problems = tuple(str(error).splitlines())
+            except asyncio.CancelledError:
+                self._tell("The same command continues the removal.")
+                raise
         if problems:
             return Result(self._name, Status.UNFINISHED, removal, problems, tuple(self._advice) if self._is_out else ())
         compared = sum(len(each.streams) for each in self._records)
