@@ -177,7 +177,7 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
         def __init__(self, client: Client) -> None:
             self.client, self.has_written, self.is_connected = client, False, True
 
-        async def request(self, subject: str, payload: bytes, **options: Any) -> Any:
+        async def request(self, subject: str, payload: bytes = b"", **options: Any) -> Any:
             if "STREAM.UPDATE" in subject and not self.has_written:
                 self.has_written = True
                 await _put(self.client, "RACED", 1)
@@ -223,6 +223,7 @@ def test_a_bucket_that_is_created_again_meanwhile_gives_way(saved: Saved) -> Non
     asyncio.run(scenario())
 
 
+@pytest.mark.thorough
 def test_a_stream_that_stays_does_not_copy_its_restored_source_twice(saved: Saved) -> None:
     saved.ask("STREAM.DELETE.ORIGIN")
     assert saved.run("--stream", "ORIGIN").status == 0
