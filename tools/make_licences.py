@@ -62,6 +62,8 @@ def licence(name: str) -> str:
     said = importlib.metadata.metadata(name).get_all
     classifiers = [each.rpartition(" :: ")[2] for each in said("Classifier") or () if "License ::" in each]
     words = " ".join(said("License-Expression") or ()) or " or ".join(classifiers) or " ".join(said("License") or ())
+    # pyrage names its licence only in the first line of the file
+    words = words or (importlib.metadata.distribution(name).read_text("licenses/LICENSE") or "").partition("\n")[0]
     if not families(words):
         raise SystemExit(f"{name} names no licence that is known: {words[:80]!r}")
     return " ".join(words.split())
