@@ -32,7 +32,7 @@ _START: Final = Position(0, 0)
 
 
 async def restore_consumers(
-    client: Client, saved: SavedStream, *, in_archive: int, last: int
+    client: Client, saved: SavedStream, *, in_archive: int, last: int, can_reset: bool
 ) -> tuple[list[ConsumerCopy], list[str]]:
     """Give a closed stream all saved consumers. Return what the ledger must find, and sentences on any change.
 
@@ -50,6 +50,8 @@ async def restore_consumers(
         subject, floor = f"{saved.name}.{consumer.name}", min(consumer.acknowledged, last)
         info = await _assigned(client, saved.name, consumer.name) if consumer.name in names else None
         if info is not None and (saved.method == "definition" or info["delivered"]["stream_seq"] <= last):
+            if can_reset:
+                await _replicate_position(client, saved, info)
             # the archive of a cluster has only the acknowledgement floor from NATS 2.15 on
             position = Position(floor, consumer.deliveries) if saved.method == "snapshot" else _START
             expected.append(ConsumerCopy(consumer.name, consumer.config, "", position, position, "", ()))
@@ -74,8 +76,22 @@ async def _assigned(client: Client, stream: str, name: str) -> Info | None:
     return info
 
 
+async def _replicate_position(client: Client, saved: SavedStream, info: Info) -> None:
+    """Put the position of a replicated consumer in memory into its Raft log, by a reset to that position.
+
+    A restore gives it to each replica only once, so a replica that restarts would begin at the first message.
+    """
+    is_in_memory = saved.config.get("storage") == "memory" or info["config"].get("mem_storage")
+    floor, name = info["ack_floor"]["stream_seq"], info["name"]
+    if is_in_memory and floor and (info.get("cluster") or {}).get("replicas"):
+        # without a sequence, the server resets to the acknowledgement floor
+        await ask_jetstream(client, f"CONSUMER.RESET.{saved.name}.{name}", {})
+
+
 async def _create(client: Client, stream: str, name: str, config: Mapping[str, Any]) -> dict[str, Any]:
-    return await ask_jetstream(client, f"CONSUMER.CREATE.{stream}.{name}", {"stream_name": stream, "config": config})
+    # the newer subject adds ``name`` to the configuration
+    verb = "CREATE" if config.get("name") else "DURABLE.CREATE"
+    return await ask_jetstream(client, f"CONSUMER.{verb}.{stream}.{name}", {"stream_name": stream, "config": config})
 
 
 async def _create_at(client: Client, saved: SavedStream, consumer: SavedConsumer, floor: int) -> dict[str, Any]:

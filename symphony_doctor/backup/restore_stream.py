@@ -87,7 +87,11 @@ class Loader(Struct, frozen=True):
         info = await self._settled(saved.name, first)
         last = max(state["last_seq"], info["state"]["last_seq"])
         consumers, notes = await restore_consumers(
-            self.client, saved, in_archive=state.get("consumer_count", 0), last=last
+            self.client,
+            saved,
+            in_archive=state.get("consumer_count", 0),
+            last=last,
+            can_reset=self.version >= NEW_ARCHIVES,
         )
         if first != replicas:
             await scale(Connection(self.client), saved.name, replicas)
