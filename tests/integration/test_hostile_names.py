@@ -37,6 +37,9 @@ printf '%s\\0' "${0##*/}" "$@" "$END" >> "$NOTES"
 READ_FILES = {"awk", "tr"}
 """Programs whose input is a file of the cluster, which is not here: the shell does not start them."""
 
+WITHOUT_COMMANDS = {"EX002", "SY004"}
+"""Their repairs are outside the nodes: on the machine of an extension, or at a CA and in the DNS."""
+
 CONSTANT = {
     "--force-stdin", "--no-pager", "--replicas", "HAProxy", "accounts", "cluster", "haproxy", "info", "jetstream",
     "nats", "nats.config", "nginx", "restart", "server", "start", "stop", "storage", "stream", "sudo",
@@ -216,7 +219,8 @@ def is_option(run: list[str], at: int) -> bool:
 
 def test_no_name_runs_anything_and_each_arrives_whole(tmp_path: Path, tmp_path_factory) -> None:
     broken = broken_clusters(tmp_path_factory)
-    assert {code for code, _ in broken} == {check.code for check in installed_checks()}, "a check without any command"
+    expected = {check.code for check in installed_checks()} - WITHOUT_COMMANDS
+    assert {code for code, _ in broken} == expected, "a check without any command"
     shell, ways = Shell(tmp_path), ways_of(broken)
     usual = (remedy for (code, _), cluster in broken.items() for remedy in remedies_of(code, cluster))
     plain = [line for remedy in usual for line in remedy.lines]

@@ -100,3 +100,28 @@ def test_a_redirect_to_itself_is_a_fault() -> None:
     failure = Missing.of(Reason.UNEXPECTED_RESPONSE, "here", "HTTP 301")
     cluster = with_path(PathSource.GIVEN, Protocol.HTTP, status=301, failure=failure, is_redirect_loop=True)
     assert judge("LB005", cluster).findings[0].title.endswith("redirects to itself")
+
+
+@pytest.mark.parametrize("code", OF_PROTOCOL)
+def test_the_load_balancer_of_a_file_is_reloaded_if_it_reaches_no_node(code: str) -> None:
+    (balancer,) = healthy().load_balancers.get()
+    how = (Stage.GREETING, Reason.CLOSED, None) if code == "LB007" else (Stage.PROXY, Reason.UNEXPECTED_RESPONSE, 502)
+    changes = {"stage": how[0], "failure": Missing.of(how[1], "here"), "status": how[2], "greeting": None}
+    cluster = with_path(PathSource.GIVEN, OF_PROTOCOL[code], file=balancer.path, failures=3, **changes)
+    (found,) = judge(code, cluster).findings
+    assert "sudo systemctl reload nginx" in "\n".join(found.remedies[0].lines)
+
+
+def test_nodes_that_refuse_the_origin_get_it_added() -> None:
+    cluster = with_path(PathSource.NODE, Protocol.WEBSOCKET, status=403, is_from_server=True, origin="https://ui")
+    (found,) = judge("UI003", cluster).findings
+    assert "add https://ui to allowed_origins" in found.remedies[0].title
+
+
+def test_an_advertised_address_of_another_cluster_is_changed() -> None:
+    cluster = with_path(PathSource.ADVERTISED, Protocol.NATS, is_foreign=True)
+    # without the file, it is not known to be the address that the server listens on
+    nodes = tuple(replace(node, nats_config=Missing.of(Reason.NOT_GIVEN)) for node in cluster.nodes)
+    found = judge("UI004", replace(cluster, nodes=nodes)).findings
+    assert [each.nodes for each in found] == [(node.name,) for node in nodes]
+    assert "set client_advertise" in found[0].remedies[0].title
