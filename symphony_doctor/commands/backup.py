@@ -34,7 +34,14 @@ _JSON: Final = click.option("--json", "is_json", is_flag=True, help="Machine-rea
 
 @click.group("backup")
 def command() -> None:
-    """Back up a running cluster, check a backup, or restore it."""
+    """Back up a running cluster, check a backup, or restore it.
+
+    \b
+    Examples:
+      symphony-doctor backup save /var/backups/symphony --temporary-keys
+      symphony-doctor backup verify /var/backups/symphony
+      symphony-doctor backup restore /var/backups/symphony --dry-run
+    """  # noqa: D301 - \b keeps click from joining lines
 
 
 command.add_command(backup_restore.restore)
