@@ -91,6 +91,7 @@ class Restore(Struct):
     begun: set[Key]
     """the streams whose upload this or an earlier call has begun"""
     result: Result = field(default_factory=Result)
+    _sourced: frozenset[Key] = frozenset()
     _last: dict[Key, int] = {}
     _copies: Iterator[int] = field(default_factory=lambda: count(1))
     _streams: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_STREAMS_AT_ONCE))
@@ -101,6 +102,11 @@ class Restore(Struct):
         """Restore all that the plan allows. A failure costs only the account or the stream that it concerns."""
         plan = self.plan
         self._index = OriginIndex({each.key: each.config for each in self.backup.manifest.streams})
+        with_sources = [each for each in self.backup.manifest.streams if each.config.get("sources")]
+        self._sourced = frozenset(
+            [key for each in with_sources for key in self._index.origins(each.account, each.config)]
+            + [origin.saved.key for each in plan.followers for origin in each.origins]
+        )
         title = f"Restore the backup {self.backup.folder.name}"
         self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
         await _each(self._push, [each for each in plan.accounts if each.action.changes])
@@ -274,7 +280,7 @@ class Restore(Struct):
             self.result.copies.setdefault(step.saved.key, []).append(str(folder))
             return copy.last_seq
 
-        loader = Loader(client, self.backup, self.plan.version, lambda size: self.advance(size, 0))
+        loader = Loader(client, self.backup, self.plan.version, lambda size: self.advance(size, 0), self._sourced)
         try:
             async with self._large if step.saved.bytes > _LARGE else self._streams:
                 # the server checks the limits before the name, and would count the existing stream too

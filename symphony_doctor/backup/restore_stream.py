@@ -67,6 +67,8 @@ class Loader(Struct, frozen=True):
     backup: Backup
     version: tuple[int, ...]
     advance: Callable[[int], None] = lambda _: None
+    sourced: frozenset[tuple[str, str]] = frozenset()
+    """the streams that are a source of another one"""
 
     async def load(self, saved: SavedStream, replicas: int, make_way: Callable[[], Awaitable[None]]) -> Loaded:
         """Restore a stream, closed. ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``."""
@@ -109,10 +111,14 @@ class Loader(Struct, frozen=True):
         crashes (jetstream_cluster.go, ``monitorStream``). So it starts alone, and the others copy from it.
         Messages that are published again must not enter a Raft log either: a replica that restarts would apply them
         without the transform of their subjects.
+
+        On 2.15, the leader of a replicated upload has its own creation time until it restarts. A stream that has it as
+        a source then takes it for a new stream, and copies all messages again. A single replica gets the right time.
         """
-        if self.version >= NEW_ARCHIVES or saved.method == "definition":
+        if (self.version >= NEW_ARCHIVES and saved.key not in self.sourced) or saved.method == "definition":
             return replicas
-        return replicas if saved.method == "snapshot" and consumer_replicas(saved) > 1 else 1
+        has_consumers = saved.method == "snapshot" or self.version >= NEW_ARCHIVES
+        return replicas if has_consumers and consumer_replicas(saved) > 1 else 1
 
     async def _upload_when_free(
         self, saved: SavedStream, config: Config, make_way: Callable[[], Awaitable[None]]

@@ -123,6 +123,9 @@ def test_new_nodes_get_all_that_was_acknowledged(
             assert done.status == 0
 
             await _accept_noted_starts(one, done.output)
+            if saved_by != restored_on:
+                # in the archives of NATS 2.15, a consumer's configuration repeats its name
+                one.records["alice", "TASKS"].consumers["worker"].config["name"] = "worker"
             assert await variants.single_replicas(one) == data.UNFIT
             again = await commands.run(restore)
             assert (again.status, again.output.splitlines()[-1]) == (0, "Nothing to restore.")
