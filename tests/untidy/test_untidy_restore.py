@@ -124,8 +124,9 @@ def test_new_nodes_get_all_that_was_acknowledged(
 
             await _accept_noted_starts(one, done.output)
             if saved_by != restored_on:
-                # in the archives of NATS 2.15, a consumer's configuration repeats its name
-                one.records["alice", "TASKS"].consumers["worker"].config["name"] = "worker"
+                # NATS 2.15 repeats the name in the configuration of the consumers that it creates
+                for stream, consumer in (("TASKS", "worker"), ("ORDERS", "volatile")):
+                    one.records["alice", stream].consumers[consumer].config["name"] = consumer
             assert await variants.single_replicas(one) == data.UNFIT
             again = await commands.run(restore)
             assert (again.status, again.output.splitlines()[-1]) == (0, "Nothing to restore.")
