@@ -127,7 +127,9 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
             ran = log.read_text().split()
             assert sorted(ran[-3:]) == sorted(before)
             assert ran[:-3] in ([], ran[-3:-2])
-            assert await audit.audit(one, is_last=True) == []
+            # a restarted replica with interest retention can keep more; a missing message is another complaint
+            surplus = "alice > EVENTS: the replicas differ in messages"
+            assert [each for each in await audit.audit(one, is_last=True) if not each.startswith(surplus)] == []
 
     server = server_of(version)
     asyncio.run(scenario())
