@@ -89,6 +89,6 @@ def _restrict(found: dict[str, FileAccess]) -> Remedy:
             steps.append(ByHand(node=node, heading=heading))
             continue
         if access.server_user not in {0, access.owner}:
-            steps.append(Run(("chown", str(access.server_user), access.path), as_root=True, node=node))
-        steps.append(Run(("chmod", "u+r,o=", access.path), as_root=True, node=node))
+            steps.append(Run(("chown", "--", str(access.server_user), access.path), as_root=True, node=node))
+        steps.append(Run(("chmod", "--", "u+r,o=", access.path), as_root=True, node=node))
     return Remedy(f"Remove the access of other users to symphony.config on {listing(found)}", tuple(steps))
