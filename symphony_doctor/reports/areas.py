@@ -85,12 +85,15 @@ def _as_tried(area: Area, results: list[CheckResult]) -> Area:
     is_offline = all(gap.missing.reason in _NOT_TRIED for result in left for gap in result.gaps)
     if not left or area.state in {State.WARNING, State.FAILED}:
         return area
+    # the closed connections are read anyway, but they do not show that a load balancer works
+    of_file = [result for result in results if result.code == "LB001"]
+    is_unnamed = is_offline and any(result.status is Status.SKIPPED and is_optional(result) for result in of_file)
     if area.state is State.SKIPPED and not works and is_offline:
-        return area
+        return replace(area, is_optional=area.is_optional or is_unnamed)
     if not works:
-        has_file = any(result.code == "LB001" and result.status is Status.PASSED for result in results)
+        has_file = any(result.status is Status.PASSED for result in of_file)
         done = "file is correct; " if has_file and area.state is State.PASSED else ""
-        return Area(area.name, State.SKIPPED, f"{done}not tried: {main_reason(unknown or left[:1])}")
+        return Area(area.name, State.SKIPPED, f"{done}not tried: {main_reason(unknown or left[:1])}", is_unnamed)
     text = f"{listing(works)} {'works' if len(works) == 1 else 'work'}; "
     if unknown or area.state is State.SKIPPED:
         return Area(area.name, State.SKIPPED, text + (main_reason(unknown) if unknown else area.text))
