@@ -98,7 +98,7 @@ async def request(
         except nats.errors.NoRespondersError:
             last = "no responders"
         except nats.errors.TimeoutError:
-            last = "no response"
+            pass  # the last attempt may have had no time, and an earlier error says more
         else:
             answer: Config = json.loads(message.data)
             error = answer.get("error")
