@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    known,
 )
 
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
@@ -153,6 +154,7 @@ def lb_connections_fail(
     How it is seen: each server remembers its closed connections (CONNZ). At least least_attempts from one address
     failed since its last login, the last one within recent_seconds. Attempts at a regular interval are
     health checks. They are only a note if they send data that the server rejects, and otherwise not reported.
+    The addresses of the nodes are not judged: the doctor itself ends handshakes there when it reads certificates.
 
     What else it could be: a port scan. A client on that host has wrong TLS settings.
 
@@ -162,6 +164,9 @@ def lb_connections_fail(
     """
     origins, servers, gaps = client_addresses(cluster)
     yield from gaps
+    # a doctor on a node logs in on loopback, so its other connections look like those of a stranger
+    own = _hosts_of_nodes(cluster)
+    origins = [each for each in origins if each.host not in own]
     for ending in (Ending.TLS, Ending.NOT_NATS):
         found = {True: list[tuple[ClientAddress, list[ClientConnection]]](), False: []}
         for origin in origins:
@@ -172,6 +177,16 @@ def lb_connections_fail(
             yield _failing(ending, found[False], servers, Severity.WARNING)
         elif found[True] and ending is Ending.NOT_NATS:
             yield _failing(ending, found[True], servers, Severity.INFO)
+
+
+def _hosts_of_nodes(cluster: Cluster) -> set[str]:
+    """Return the addresses at the ends of the routes, and those that the servers give to clients."""
+    routes, _ = known(cluster, lambda node: node.routes)
+    greetings, _ = known(cluster, lambda node: node.greeting)
+    hosts = {each.host for seen in routes.values() for route in seen.value for each in route.details}
+    return hosts | {
+        url.rpartition(":")[0].strip("[]") for seen in greetings.values() for url in seen.value.connect_urls
+    }
 
 
 def _failures(origin: ClientAddress, ending: Ending) -> list[ClientConnection]:

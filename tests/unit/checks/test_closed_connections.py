@@ -154,6 +154,13 @@ def test_lb013_near_miss_health_checks(connections: list[ClientConnection]) -> N
     assert silent("LB013", having(connections, nodes=1))
 
 
+def test_lb013_near_miss_the_doctor_on_a_node() -> None:
+    """It reads the certificates of all nodes from its node's address, and logs in on loopback."""
+    cluster = having(attempts(IRREGULAR), nodes=1)
+    greeting = replace(cluster.nodes[0].greeting.get(), connect_urls=(f"{PROXY}:4222",))
+    assert silent("LB013", changed(cluster, "node1", greeting=Seen(greeting, "INFO")))
+
+
 def test_a_health_check_that_sends_http_is_a_note() -> None:
     cluster = having(attempts(range(0, 200, 5), Ending.NOT_NATS))
     assert [each.severity for each in found("LB013", cluster)] == [Severity.INFO]
