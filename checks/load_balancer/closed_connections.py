@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Missing,
     Port,
     Remedy,
     Same,
@@ -182,11 +183,13 @@ def lb_connections_fail(
 def _hosts_of_nodes(cluster: Cluster) -> set[str]:
     """Return the addresses at the ends of the routes, and those that the servers give to clients."""
     routes, _ = known(cluster, lambda node: node.routes)
-    greetings, _ = known(cluster, lambda node: node.greeting)
+    configured, _ = known(cluster, lambda node: node.configured_routes)
+    targets = [each for seen in configured.values() for each in seen.value if each.targets]
+    greetings = (*(node.greeting for node in cluster.nodes), *(each.probe for each in targets))
+    addresses = [url for each in greetings if not isinstance(each, Missing) for url in each.value.connect_urls]
+    addresses += (each.address for each in targets)
     hosts = {each.host for seen in routes.values() for route in seen.value for each in route.details}
-    return hosts | {
-        url.rpartition(":")[0].strip("[]") for seen in greetings.values() for url in seen.value.connect_urls
-    }
+    return hosts | {each.rpartition(":")[0].strip("[]") for each in addresses}
 
 
 def _failures(origin: ClientAddress, ending: Ending) -> list[ClientConnection]:
