@@ -35,6 +35,9 @@ ATTEMPTS: Final = 3
 _INCIDENTAL: Final = 0.2
 """Seconds for the connection to a port that nobody has asked for. A firewall may drop it in a healthy cluster."""
 
+_USUAL_TIMEOUT: Final = 5.0
+"""Whoever gives a longer timeout has a slow network, and wants those ports tried all the same."""
+
 _OK: Final = 200
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _MOST_REDIRECTS: Final = 3
@@ -173,7 +176,8 @@ class Walker:
             or (target.address or target.endpoint.host) in LOOPBACK_HOSTS
         ):
             return None
-        return brief(self._seconds) if target.source is PathSource.PROXY_FILE else _INCIDENTAL
+        is_patient = target.source is PathSource.PROXY_FILE or self._seconds > _USUAL_TIMEOUT
+        return brief(self._seconds) if is_patient else _INCIDENTAL
 
     def _is_foreign(self, greeting: Greeting) -> bool:
         """Tell whether a server is certainly not a node. Clusters may have equal names, and nodes may be unknown."""
