@@ -78,7 +78,7 @@ def test_the_style_and_the_script_are_let_in_by_the_policy(tmp_path: Path) -> No
         };
     """)  # fmt: skip
 
-    assert said == {"filters": 1, "copies": 4, "border": "4px"}
+    assert said == {"filters": 1, "copies": 1, "border": "4px"}
 
 
 def test_findings_are_filtered_by_severity_node_and_check(tmp_path: Path) -> None:
@@ -119,13 +119,13 @@ def test_a_button_copies_the_command_as_it_is(tmp_path: Path) -> None:
         const copied = [];
         Object.defineProperty(view.navigator, "clipboard", { value: { writeText: async (text) => copied.push(text) } });
         const buttons = page.querySelectorAll("button.copy");
-        for (const button of [buttons[0], buttons[1]]) button.click();
+        buttons[0].click();
         await new Promise((done) => setTimeout(done, 50));
-        return { copied, label: buttons[1].textContent, said: page.getElementById("announcement").textContent };
+        return { copied, label: buttons[0].textContent, said: page.getElementById("announcement").textContent };
     """)  # fmt: skip
 
     commands = builder.wizard()[0].finding.remedies[0].lines
-    assert said == {"copied": ["\n".join(commands), commands[0]], "label": "Copied", "said": "Copied"}
+    assert said == {"copied": [" &&\n".join(commands)], "label": "Copied", "said": "Copied"}
 
 
 def test_three_thousand_streams_can_be_searched(tmp_path: Path) -> None:
