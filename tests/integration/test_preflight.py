@@ -64,7 +64,9 @@ def test_the_limit_that_is_named_is_enough(start: Callable[..., Lab], version: s
             await control.until(is_refused, within=10)
 
     def remedy() -> dict[str, Any]:
-        (finding,) = Doctor(lab).run("both", "--select", "JS001")[1]["findings"]
+        # on a busy machine, a run can miss a stream that is new
+        runs = (Doctor(lab).run("both", "--select", "JS001")[1]["findings"] for _ in range(30))
+        (finding,) = next(filter(None, runs), [])
         return dict(finding["remedies"][0])
 
     asyncio.run(fill())

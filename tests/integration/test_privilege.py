@@ -71,7 +71,8 @@ def test_a_temporary_file_is_its_owners_alone_and_gone_on_every_way_out(
         "import os, time\n"
         "def wait(*arguments):\n"
         f"    open({str(tmp_path / 'reached')!r}, 'w').close()\n"
-        "    time.sleep(60)\n"
+        # a signal that another thread receives does not end a long sleep
+        "    for _ in range(6000): time.sleep(0.02)\n"
         "os.fchmod = os.fsync = wait\n"
     )
     folder = tmp_path / "out"

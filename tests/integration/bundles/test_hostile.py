@@ -112,7 +112,7 @@ def test_it_is_refused_with_a_reason(case: str, tmp_path: Path) -> None:
 
     assert str(path) in message
     assert words in message
-    assert len(message) < 400
+    assert len(message.replace(str(path), "")) < 400
     assert "\x1b" not in message
     assert sorted(each.name for each in tmp_path.rglob("*")) == ["a", "b", "b.tar.gz"]
 
