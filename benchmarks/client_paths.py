@@ -68,9 +68,9 @@ async def measure(root: Path, rounds: int) -> dict[str, dict[str, list[float]]]:
             for scheme, server in (("https", web), ("nats", nats)):
                 public += ["--url", f"{scheme}://localhost:{server.sockets[0].getsockname()[1]}"]
             commands = {
-                "no connections": [sys.executable, "-c", _PROGRAM, "without", *run],
-                "to the nodes": [sys.executable, "-c", _PROGRAM, "with", *run],
-                "and to the public address": [sys.executable, "-c", _PROGRAM, "with", *run, *public],
+                "no connections": [sys.executable, "-P", "-c", _PROGRAM, "without", *run],
+                "to the nodes": [sys.executable, "-P", "-c", _PROGRAM, "with", *run],
+                "and to the public address": [sys.executable, "-P", "-c", _PROGRAM, "with", *run, *public],
             }
             report = await asyncio.to_thread(
                 subprocess.check_output, [*commands["and to the public address"], "--json"]
