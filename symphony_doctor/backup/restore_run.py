@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import count
-from typing import Final, TypeVar
+from typing import Final
 
 import nats.errors
 from msgspec import Struct, field
@@ -30,6 +30,7 @@ from symphony_doctor.backup.restore_replacing import StreamInTheWay, delete, mak
 from symphony_doctor.backup.restore_requests import list_names
 from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
+from symphony_doctor.backup.saving import each_of
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
@@ -42,8 +43,6 @@ from symphony_doctor.remedies.resolvers import push, read_copies
 from symphony_doctor.remedies.temporary_keys import AccountClients
 from symphony_doctor.safety.ledger import Kind, Record, settings_changed
 from symphony_doctor.sources.backups import Backup
-
-T = TypeVar("T")
 
 FAILURES: Final = (DoctorError, RepairFailed, RepairRefused, RepairUncertain, nats.errors.Error)
 """What a request raises."""
@@ -109,7 +108,7 @@ class Restore(Struct):
         )
         title = f"Restore the backup {self.backup.folder.name}"
         self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
-        await _each(self._push, [each for each in plan.accounts if each.action.changes])
+        await each_of([each for each in plan.accounts if each.action.changes], self._push, _ACCOUNTS_AT_ONCE)
         held_back: set[Key] = set()
         for follower in plan.followers:
             held_back |= await self._prepare(follower)
@@ -123,7 +122,7 @@ class Restore(Struct):
             return (key[0] for each in by_account[account] for key in self._index.origins(account, each.saved.config))
 
         for wave in in_waves(by_account, exporters):
-            await _each(self._account, [by_account[each] for each in wave])
+            await each_of([by_account[each] for each in wave], self._account, _ACCOUNTS_AT_ONCE)
         phase = journals.FAILED if self.result.failed else journals.DONE
         self.recorder.write(restore_history.RESTORE, title, phase=phase)
         return self.result
@@ -337,22 +336,6 @@ class Restore(Struct):
             if copied and not sources[at].get("consumer") and not (origins and others.issuperset(origins)):
                 starts[at] = 1 + min(copied, max((self._last.get(key, copied) for key in origins), default=copied))
         return starts
-
-
-async def _each(work: Callable[[T], Awaitable[None]], items: Iterable[T]) -> None:
-    """Do the work for several accounts at once."""
-    waiting = iter(items)
-
-    async def worker() -> None:
-        for each in waiting:
-            await work(each)
-
-    try:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(_ACCOUNTS_AT_ONCE):
-                group.create_task(worker())
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
 
 
 def _batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
