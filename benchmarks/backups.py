@@ -71,7 +71,7 @@ async def _count(lab: Lab, accounts: Sequence[str]) -> int:
 
 
 def _commands(lab: Lab, accounts: Sequence[str], target: Path) -> dict[str, list[str]]:
-    """Return what is timed, by name. Each saves to a directory of its own."""
+    """Return the commands to time, by name. Each saves to a directory of its own."""
     access = [word for node in lab.nodes for word in ("--node", str(node.directory))]
     access += [
         "--creds",

@@ -1,4 +1,4 @@
-"""What connecting as a client adds to a healthy run: without a public address, and with one that has TLS.
+"""The time that client connections add to a healthy run: without a public address, and with one that has TLS.
 
 Run: python -m benchmarks.client_paths [ROUNDS]
 

@@ -28,7 +28,7 @@ _ROUND = 5
 
 
 class Limit(Enum):
-    """What ends the connections."""
+    """The kind of limit that closes connections."""
 
     IDLE = auto()
     LIFETIME = auto()

@@ -1,4 +1,4 @@
-"""What the closed connections of the servers show about a load balancer, without its file."""
+"""Load balancer faults, detected from the servers' closed connections."""
 
 from __future__ import annotations
 

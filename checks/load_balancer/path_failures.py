@@ -1,4 +1,4 @@
-"""What a failed connection to a public address means, by the stage at which it failed."""
+"""Causes of a failed connection to a public address, by stage."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
         return Failure(f"leads to another cluster: {name}", forward)
     failure = path.failure
     if failure is None:
-        # a server that begins with TLS itself says that it requires it
+        # a server with handshake_first reports tls_required
         if path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required:
             symptom = "ends TLS itself, so ordinary NATS clients get no greeting"
             return Failure(

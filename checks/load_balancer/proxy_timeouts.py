@@ -80,7 +80,7 @@ def _judge(cluster: Cluster, service: Service, placed: PoolInFile, forwarding: F
     shortest = min(lifetimes or (each for each in timeouts if not _is_lifetime(each)), key=_seconds, default=None)
     if shortest is None:
         return
-    # VARZ does not contain websocket.ping_interval, so it says nothing where other nodes set that
+    # VARZ does not contain websocket.ping_interval, so the value is unknown if other nodes set it
     has_own = service is Service.WEBSOCKET and any(_websocket_ping(node) for node in cluster.nodes)
     intervals, gaps = known(cluster, lambda node: _ping_interval(node, has_own=has_own))
     longest = max((each.value for each in intervals.values()), default=0.0)

@@ -155,7 +155,7 @@ def _judge(cluster: Cluster, protocol: Protocol) -> Iterator[Finding | Gap]:
         elif isinstance(failure, Failure):
             yield _broken(cluster, path, failure)
         elif failure is not None:
-            # only an address that somebody gave must be reachable
+            # only an address that the user specified must be reachable
             state = failure.state if path.source is PathSource.GIVEN else State.NOT_ASKED
             yield Gap(None, failure if failure.reason is Reason.NOT_GIVEN else Missing(state, failure.why))
         elif path.distrust is not None:

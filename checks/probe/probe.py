@@ -1,4 +1,4 @@
-"""What a client could not do in a probe: log in, exchange messages, use a bucket."""
+"""Failed steps of a probe: logins, messages and the temporary bucket."""
 
 from __future__ import annotations
 

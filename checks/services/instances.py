@@ -1,4 +1,4 @@
-"""What the instances report about themselves: their version, and the NATS address for extensions."""
+"""Checks of the version and the NATS address that each instance reports."""
 
 from __future__ import annotations
 

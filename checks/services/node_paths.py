@@ -113,7 +113,7 @@ def _is_absent(evidence: object) -> bool:
 
 
 def _unknown(why: str) -> Gap:
-    """Return the gap for a port that nobody asked for: a firewall may hide it from the doctor."""
+    """Return the gap for a port that the user did not specify: a firewall may hide it from the doctor."""
     return Gap(None, Missing(State.NOT_ASKED, why))
 
 
