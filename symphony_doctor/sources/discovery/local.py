@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
+from symphony_doctor.formats.services.command_line import program_of
 from symphony_doctor.formats.symphony_config import storage_location
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import Search, directories_in
@@ -15,8 +15,7 @@ from symphony_doctor.sources.files.reading import list_directory, read_file
 from symphony_doctor.sources.host.environment import LocalServers, local_instance
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory
 
-_PROGRAM = re.compile(r"symphony(?!-doctor)[\w.-]*")
-_INTERPRETERS = re.compile(r"(java|node|python[\d.]*|sh|bash|env)")
+_PROGRAM = re.compile(r"(?:.*/)?symphony(?!-doctor)[\w.-]*")
 _COMMAND_LIMIT = 256 * 1024
 _MOST_PROCESSES = 200_000
 
@@ -72,7 +71,7 @@ def _by_processes(search: Search) -> None:
     for number in sorted(filter(str.isdecimal, names.value if isinstance(names, Seen) else ()), key=int):
         process = processes / number
         words = _command(process / "cmdline")
-        if not _is_symphony(words):
+        if not _PROGRAM.fullmatch(program_of(words)):
             continue
         namespace = _link(process / "ns" / "mnt")
         if here and namespace and here != namespace:
@@ -86,17 +85,6 @@ def _by_processes(search: Search) -> None:
         for directory, said in places:
             if search.take(search.at(directory), f"{said} of process {number} ({Path(words[0]).name})"):
                 break
-
-
-def _is_symphony(words: list[str]) -> bool:
-    """Tell by the program, or by what an interpreter runs, whether it is Symphony and not this doctor."""
-    return any(_PROGRAM.fullmatch(os.path.basename(word)) for word in _programs(words))  # noqa: PTH119 - may be no path
-
-
-def _programs(words: list[str]) -> Iterator[str]:
-    yield from words[:1]
-    if words and _INTERPRETERS.fullmatch(os.path.basename(words[0])):  # noqa: PTH119 - as above
-        yield from (word for word in words[1:6] if not word.startswith("-"))
 
 
 def _command(file: Path) -> list[str]:

@@ -11,7 +11,6 @@ import re
 import shlex
 import threading
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,6 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.formats.services.command_line import program_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.discovery.search import FILES, Search, directories_in
@@ -33,10 +33,7 @@ if TYPE_CHECKING:
     from symphony_doctor.sources.remote.script import ServerProcess
 
 _SERVER = lazy_pattern(r"(?:.*/)?(?:symphony(?!-doctor)|nats-server)[\w.-]*", re.IGNORECASE)
-_INTERPRETER = lazy_pattern(r"(?:.*/)?(?:java|node|python[\d.]*|sh|bash)")
 _IN_UNIT = lazy_pattern(r"/(symphony(?!-doctor)[\w.@-]*)\.service$", re.MULTILINE)
-_WITH_VALUE = frozenset({"-cp", "-classpath", "--class-path", "-p", "--module-path"})
-"""Options of java that the next word belongs to."""
 _LIMIT = 1024 * 1024
 _MOST_PROCESSES = 200_000
 
@@ -199,7 +196,7 @@ def _local_servers(processes: Path) -> Iterator[LocalServer]:
     for number in filter(str.isdecimal, names.value if isinstance(names, Seen) else ()):
         # there may be thousands
         words = _texts(f"{processes}/{number}/cmdline")
-        if _SERVER.fullmatch(_program(words)):
+        if _SERVER.fullmatch(program_of(words)):
             yield LocalServer(processes / number, _config_of(processes / number, words))
 
 
@@ -226,16 +223,7 @@ def server_directories(reported: Iterable[ServerProcess]) -> Iterator[str]:
 
 
 def _is_server(process: ServerProcess) -> bool:
-    return _SERVER.fullmatch(_program(process.words)) is not None
-
-
-def _program(words: list[str]) -> str:
-    """Return the program of a command line: what an interpreter runs, where it is one."""
-    first = words[0] if words else ""
-    if not _INTERPRETER.fullmatch(first):
-        return first
-    rest = (word for before, word in pairwise(words) if before not in _WITH_VALUE)
-    return next((word for word in rest if not word.startswith("-")), "")
+    return _SERVER.fullmatch(program_of(process.words)) is not None
 
 
 def _config_of(process: Path, words: list[str]) -> Path | None:
@@ -247,7 +235,7 @@ def _config_of(process: Path, words: list[str]) -> Path | None:
         working = os.readlink(process / "cwd")  # noqa: PTH115 - a path of that process
     except OSError:
         return None
-    usual = USUAL_DIRECTORIES if _program(words).rpartition("/")[2] == "symphony" else ()
+    usual = USUAL_DIRECTORIES if program_of(words).rpartition("/")[2] == "symphony" else ()
     inside = (f"{process}/root/{each.lstrip('/')}" for each in (*directories_in(words[1:], working), working, *usual))
     return next((Path(each, "nats.config") for each in inside if os.path.isfile(f"{each}/nats.config")), None)  # noqa: PTH113 - it raises nothing
 

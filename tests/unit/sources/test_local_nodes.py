@@ -179,6 +179,8 @@ def test_running_processes(machine: Machine) -> None:
     machine.process(13, "tail", "-f", "/srv/three/symphony.config", cwd="/srv/three")
     machine.process(14, "symphony", cwd="/srv/four", namespace="mnt:[2]")
     machine.process(15, "symphony")
+    machine.process(16, "/bin/sh", "/usr/local/bin/service", "restart", "symphony", cwd="/srv/three")
+    machine.process(17, "bash", "backup.sh", "/opt/symphony", cwd="/srv/three")
     assert machine.found() == [
         ("/srv/one", None, "working directory of process 7 (symphony)"),
         ("/srv/two", None, "an argument of process 11 (java)"),
