@@ -34,7 +34,7 @@ PROGRAM = Path(os.environ.get("SYMPHONY_DOCTOR_PROGRAM") or Path(sys.executable)
 """The single executable file is tested by that variable."""
 
 MEMORY = 2 << 30
-"""Bytes of address space that a run gets: it needs a sixth of that, and each thread may set some aside."""
+"""Bytes of data that a run gets. A limit on the address space would count the 64 MB that each thread only reserves."""
 
 _SEED = re.compile(r"\bS[NCOAUX][A-Z2-7]{56}\b")
 _PR_CAPBSET_DROP = 24
@@ -223,7 +223,7 @@ def bounds(*, powerless: bool = False) -> Callable[[], None]:
     library = ctypes.CDLL(None)
 
     def prepare() -> None:
-        resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
+        resource.setrlimit(resource.RLIMIT_DATA, (MEMORY, MEMORY))
         if powerless:
             # from the bounding set: root has it no more once the program is executed
             for capability in (_CAP_DAC_OVERRIDE, _CAP_DAC_READ_SEARCH):

@@ -59,7 +59,7 @@ def run(order: dict[str, object], files: list[int]) -> None:
     time.tzset()
     os.chdir(str(directory))
     assert isinstance(memory, int)
-    resource.setrlimit(resource.RLIMIT_AS, (memory, memory))
+    resource.setrlimit(resource.RLIMIT_DATA, (memory, memory))
     sys.argv = [str(program), *arguments]
     if "WAITS_FILE" in environment:
         runpy.run_path(_WAITS, run_name="__main__")
