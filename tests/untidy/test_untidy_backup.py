@@ -90,7 +90,7 @@ def test_a_killed_backup_continues_and_has_every_message(tmp_path: Path, version
                 done = await commands.run(command)
             assert done.status == 0, done.output
             assert await signing_keys(one.lab) == keys
-            assert await audit.audit(one) == []
+            assert await audit.after_change(one) == []
         backup = open_backup(directory)
         assert (damaged_files(backup), [*directory.glob("*.partial")]) == ({}, [])
         assert {each.name for each in backup.manifest.streams} == {name for _, name in one.records}
