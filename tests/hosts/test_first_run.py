@@ -170,8 +170,10 @@ def test_the_address_of_a_load_balancer_works_although_a_node_hangs(lab: HostLab
     options = f"run --json --timeout 3s --server {BALANCER}:4222 --creds {give(lab, 'system')}"
     with lab.balancer():
         for _ in range(3):
-            done = lab["node1"].doctor(options)
-            assert (done.status, names(done), done.report["findings"]) == (0, ["node1", "node2", "node3"], [])
+            # the mirrors of a node that an earlier test has frozen need a heartbeat of their origin
+            done = lab["node1"].doctor(f"{options} --wait 90s")
+            titles = [each["title"] for each in done.report["findings"]]
+            assert (done.status, names(done), titles) == (0, ["node1", "node2", "node3"], []), titles
         lab["node2"].sh("systemctl kill --signal=STOP symphony")
         for _ in range(3):
             done = lab["node1"].doctor(options)
