@@ -5,8 +5,8 @@ A pipe gets the same lines without colours. Everything from the cluster has pass
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, TypeAlias
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 from rich.cells import cell_len
 
@@ -28,9 +28,7 @@ from symphony_doctor.reports._summary import (
 from symphony_doctor.reports._words import clock, one_line, plural
 from symphony_doctor.reports.areas import Area, State, areas_of
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
-
-Span: TypeAlias = tuple[str, str]
-"""A text and its style, in the words of rich."""
+from symphony_doctor.reports.text.page import Page, cut
 
 _STYLES: Final = {
     Severity.CRITICAL: "bold white on red",
@@ -52,7 +50,6 @@ _STATUS_STYLES: Final = {
 }
 _CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "dim"}
 _CELL, _SHORTEST_NAME = 6, 12
-_NARROWEST: Final = 40
 _DATA_AT_RISK: Final = "DL"
 """Findings of this family stand above the areas."""
 
@@ -62,7 +59,7 @@ def to_screen(report: Report, *, width: int = 80, color: bool = False, verbosity
 
     ``verbosity`` -1 is one line; 1 adds the nodes, the evidence, every check with its outcome, and what was read.
     """
-    page = _Page(max(width, _NARROWEST))
+    page = _Page(width)
     if verbosity < 0:
         page.add((one_line_verdict(report), _verdict_style(verdict(report)) if color else ""))
     else:
@@ -110,72 +107,13 @@ def _fill(page: _Page, report: Report, *, verbose: bool) -> None:
     page.verdict(verdict(report), verbose=verbose)
 
 
-class _Page:
-    """Lines of styled text."""
-
-    def __init__(self, width: int) -> None:
-        self._width = width
-        self._lines: list[tuple[Span, ...]] = []
-
-    def text(self, *, color: bool) -> str:
-        """Return the lines; only colours need a renderer."""
-        if not color:
-            return "".join("".join(text for text, _ in line).rstrip(" ") + "\n" for line in self._lines)
-        from rich.style import Style  # noqa: PLC0415 - a pipe has no use for it
-
-        return "".join(
-            "".join(Style.parse(style).render(text) if style else text for text, style in line) + "\n"
-            for line in self._lines
-        )
-
-    @property
-    def height(self) -> int:
-        """Return the number of lines so far."""
-        return len(self._lines)
-
-    def add(self, *spans: Span) -> None:
-        """Add one line, however long."""
-        self._lines.append(spans)
-
-    def blank(self) -> None:
-        """Add an empty line."""
-        self._lines.append(())
-
-    def pair(self, left: Span, right: Span) -> None:
-        """Add a line with a text at each end, or two lines where it is too narrow."""
-        gap = self._width - cell_len(left[0]) - cell_len(right[0])
-        if gap > 1:
-            self.add(left, (" " * gap, ""), right)
-        else:
-            self.wrap([left])
-            self.add(right)
-
-    def wrap(self, spans: Sequence[Span], *, indent: int = 0, hanging: int = 0, end: str = "") -> None:
-        """Add spans as lines broken between words; ``end`` stands at the right end of the first line."""
-        line: list[Span] = [(" " * indent, "")] if indent else []
-        used, room = indent, self._width - (cell_len(end) + 2 if end else 0)
-        is_start = True
-        for word, style in _words(spans):
-            length = cell_len(word)
-            if not is_start and used + cell_len(word.rstrip()) > room:
-                self._end(line, used, end)
-                line, used, room, end = [(" " * (indent + hanging), "")], indent + hanging, self._width, ""
-            line.append((word, style))
-            used += length
-            is_start = False
-        self._end(line, used, end)
-
-    def _end(self, line: list[Span], used: int, end: str) -> None:
-        if end:
-            gap = 1 if line and line[-1][0].endswith(" ") else 2
-            line.append((" " * max(gap, self._width - used - cell_len(end)), ""))
-            line.append((end, "dim"))
-        self._lines.append(tuple(line))
+class _Page(Page):
+    """A page with the parts of a report."""
 
     def verdict(self, judged: Verdict, *, verbose: bool) -> None:
         """Add the end of the report; it names the option for details where that fits."""
         hints = (" (-v lists them)", " (-v)") if judged.has_skipped and not verbose else ()
-        fitting = (hint for hint in hints if cell_len(judged.text) + len(hint) < self._width)
+        fitting = (hint for hint in hints if cell_len(judged.text) + len(hint) < self.width)
         self.wrap([(f"{judged.text}{next(fitting, '')}.", _verdict_style(judged))])
         if judged.more:
             self.add((judged.more, "bold"))
@@ -189,7 +127,7 @@ class _Page:
         """Add a line for each area, cut where it is too long: the findings below have the whole text."""
         for area in areas:
             mark, style = _MARKS[area.state]
-            text = _cut(area.text, self._width - 20)
+            text = cut(area.text, self.width - 20)
             self.add(
                 ("  ", ""),
                 (mark, style),
@@ -199,10 +137,10 @@ class _Page:
 
     def matrix(self, rows: Sequence[Sequence[str]]) -> None:
         """Add the matrix of a probe. Names are cut where the times would not fit."""
-        room = max(_SHORTEST_NAME, self._width - 2 - _CELL * (len(rows[0]) - 1))
+        room = max(_SHORTEST_NAME, self.width - 2 - _CELL * (len(rows[0]) - 1))
         width = min(room, max(cell_len(row[0]) for row in rows))
         for at, (name, *cells) in enumerate(rows):
-            label, usual = _cut(name, width), "" if at else "dim"
+            label, usual = cut(name, width), "" if at else "dim"
             spans = ((f" {cell:>{_CELL - 1}}", _CELL_STYLES.get(cell, usual)) for cell in cells)
             self.add(("  ", ""), (label + " " * (width - cell_len(label)), usual), *spans)
 
@@ -307,28 +245,6 @@ class _Page:
         lines = tabulate(rows, headers, tablefmt="plain", disable_numparse=True).split("\n")
         for line, style in zip(lines, ("dim", *(styles or [""] * len(rows))), strict=True):
             self.add((" " * indent, ""), (line.rstrip(" "), style))
-
-
-def _words(spans: Iterable[Span]) -> Iterator[Span]:
-    """Yield the words of styled texts, each with the space after it."""
-    for text, style in spans:
-        start = 0
-        while start < len(text):
-            end = text.find(" ", start)
-            end = len(text) if end < 0 else end + 1
-            yield text[start:end], style
-            start = end
-
-
-def _cut(text: str, width: int) -> str:
-    if cell_len(text) <= width:
-        return text
-    without_options = text.rpartition(" (")[0]
-    if text.endswith(")") and 0 < cell_len(without_options) <= width:
-        return without_options
-    while cell_len(text) >= width:
-        text = text[:-1]
-    return f"{text.rstrip()}…"
 
 
 def _verdict_style(judged: Verdict) -> str:

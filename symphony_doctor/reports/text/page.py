@@ -1,0 +1,99 @@
+"""Lines of styled text for a terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, TypeAlias
+
+from rich.cells import cell_len
+
+Span: TypeAlias = tuple[str, str]
+"""A text and its style, in the words of rich."""
+
+_NARROWEST: Final = 40
+
+
+class Page:
+    """Lines of styled text."""
+
+    def __init__(self, width: int) -> None:
+        self.width = max(width, _NARROWEST)
+        self._lines: list[tuple[Span, ...]] = []
+
+    def text(self, *, color: bool) -> str:
+        """Return the lines; only colours need a renderer."""
+        if not color:
+            return "".join("".join(text for text, _ in line).rstrip(" ") + "\n" for line in self._lines)
+        from rich.style import Style  # noqa: PLC0415 - a pipe has no use for it
+
+        return "".join(
+            "".join(Style.parse(style).render(text) if style else text for text, style in line) + "\n"
+            for line in self._lines
+        )
+
+    @property
+    def height(self) -> int:
+        """Return the number of lines so far."""
+        return len(self._lines)
+
+    def add(self, *spans: Span) -> None:
+        """Add one line, however long."""
+        self._lines.append(spans)
+
+    def blank(self) -> None:
+        """Add an empty line."""
+        self._lines.append(())
+
+    def pair(self, left: Span, right: Span) -> None:
+        """Add a line with a text at each end, or two lines where it is too narrow."""
+        gap = self.width - cell_len(left[0]) - cell_len(right[0])
+        if gap > 1:
+            self.add(left, (" " * gap, ""), right)
+        else:
+            self.wrap([left])
+            self.add(right)
+
+    def wrap(self, spans: Sequence[Span], *, indent: int = 0, hanging: int = 0, end: str = "") -> None:
+        """Add spans as lines broken between words; ``end`` stands at the right end of the first line."""
+        line: list[Span] = [(" " * indent, "")] if indent else []
+        used, room = indent, self.width - (cell_len(end) + 2 if end else 0)
+        is_start = True
+        for word, style in _words(spans):
+            length = cell_len(word)
+            if not is_start and used + cell_len(word.rstrip()) > room:
+                self._end(line, used, end)
+                line, used, room, end = [(" " * (indent + hanging), "")], indent + hanging, self.width, ""
+            line.append((word, style))
+            used += length
+            is_start = False
+        self._end(line, used, end)
+
+    def _end(self, line: list[Span], used: int, end: str) -> None:
+        if end:
+            gap = 1 if line and line[-1][0].endswith(" ") else 2
+            line.append((" " * max(gap, self.width - used - cell_len(end)), ""))
+            line.append((end, "dim"))
+        self._lines.append(tuple(line))
+
+
+def _words(spans: Iterable[Span]) -> Iterator[Span]:
+    """Yield the words of styled texts, each with the space after it."""
+    for text, style in spans:
+        start = 0
+        while start < len(text):
+            end = text.find(" ", start)
+            end = len(text) if end < 0 else end + 1
+            yield text[start:end], style
+            start = end
+
+
+def cut(text: str, width: int) -> str:
+    """Return a text that fits into so many columns."""
+    if cell_len(text) <= width:
+        return text
+    without_options = text.rpartition(" (")[0]
+    if text.endswith(")") and 0 < cell_len(without_options) <= width:
+        return without_options
+    while cell_len(text) >= width:
+        text = text[:-1]
+    return f"{text.rstrip()}…"
