@@ -90,6 +90,7 @@ _SENTENCES: Final = frozenset(
         "UiAnswer.words",
         "LogEvent.text",
         "FatalLine.text",
+        "HistoryEntry.text",
         "RepeatedLine.pattern",
         "RepeatedLine.text",
         "RepeatedLine.message",

@@ -9,6 +9,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.model.log_history import History
+
 
 class LogKind(StrEnum):
     """The kind of an event in a log. ``LogEvent.about`` names its object.
@@ -206,7 +208,7 @@ class Log(Struct, frozen=True):
     them, sometimes without a log line.
 
     ``repeated`` are the other warnings and errors; ``None`` if unknown, as in older bundles. ``routed_at`` is when the
-    server last opened routes that are still open.
+    server last opened routes that are still open. ``history`` covers earlier runs too; older bundles have none.
     """
 
     path: str
@@ -232,6 +234,7 @@ class Log(Struct, frozen=True):
     made_alone: tuple[LogEvent, ...] = ()
     repeated: tuple[RepeatedLine, ...] | None = None
     routed_at: float | None = None
+    history: History | None = None
 
     def since(self, at: float) -> Log:
         """Return the digest without the events that last occurred before ``at``, in Unix seconds."""

@@ -14,6 +14,7 @@ from symphony_doctor.model.log import Log
 from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
+from symphony_doctor.sources.nats.profiles import Profiles
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address, Observation, Sample
@@ -90,6 +91,12 @@ class Request(Struct, frozen=True):
     """connect as clients do; only a diagnosis needs that"""
     outline: Callable[[Sequence[Observation]], Cluster] | None = None
     """joins observations to nodes, whose addresses are then tried"""
+    history_since: float | None = None
+    """read only the history of logs, but all of it back to this time in Unix seconds, and the kernel's log too"""
+    reads_meta_log: bool = False
+    """read the meta group's log also if no check needs it: it names the streams of a node that is down"""
+    profiles: Profiles | None = None
+    """receives the profiles of the servers"""
 
     @property
     def is_live(self) -> bool:

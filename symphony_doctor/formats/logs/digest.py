@@ -16,6 +16,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.formats.logs.complaints import Concern, Tallies, Tally, concern_of, read_complaint
+from symphony_doctor.formats.logs.history import MOST_ENTRIES, HistoryBuilder, history_lines, read_fact
 from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, Line, last_time, owner_of, read_line
 from symphony_doctor.formats.logs.messages import (
     LineKind,
@@ -51,6 +52,8 @@ _MOST_LOADING: Final = 16
 _MOST_STORES: Final = 8
 _MOST_NAMES: Final = 8
 _MOST_STARTS: Final = 50
+_LONG_HISTORY: Final = 10_000
+_IDENTIFYING: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
 _REPEATS: Final = 3
 """Lines from which on an unknown complaint is kept."""
 _CLEANS_UP: Final = 30.0
@@ -106,16 +109,21 @@ class _Service(Struct):
     fatal: FatalLine | None = None
     crashes: tuple[float, ...] = ()
     starts: tuple[float, ...] = ()
+    history: HistoryBuilder = field(default_factory=HistoryBuilder)
 
 
 class LogDigest:
     """Reads one log, which may be several files, and keeps what ``result`` tells.
 
     ``mask`` takes the secrets out of a text. ``mixed`` says that lines can be of several services, each named
-    before its lines. Memory is bounded whatever the log holds.
+    before its lines. With ``only_history``, it keeps a longer history and no complaints, which is much faster. Memory
+    is bounded whatever the log holds.
     """
 
-    def __init__(self, path: str, mask: Callable[[str], str], *, mixed: bool = True) -> None:
+    def __init__(
+        self, path: str, mask: Callable[[str], str], *, mixed: bool = True, only_history: bool = False
+    ) -> None:
+        self._only_history = only_history
         self._path = path
         self._mask = mask
         self._mixed = mixed
@@ -176,13 +184,29 @@ class LogDigest:
         )
 
     def _advance(self, data: bytes) -> None:
-        self._line += data.count(b"\n")
+        self._line += 0 if self._only_history else data.count(b"\n")
         self._offset += len(data)
 
     def _read(self, data: bytes) -> None:
         if not data:
             return
         self._notice_services(data)
+        self._read_history(data)
+        if not self._only_history:
+            self._read_state(data)
+        self._at = last_time(data, self._clock) or self._at
+        self._advance(data)
+
+    def _read_history(self, data: bytes) -> None:
+        for begin, raw, fragment in history_lines(data):
+            line = read_line(raw, self._clock)
+            if self._only_history and fragment in _IDENTIFYING:
+                self._hit(data, begin, raw, self._file)
+            # a panic has no time of its own, and that of the line before it can be hours old
+            if line.at is not None and (fact := read_fact(line.message, fragment)) is not None:
+                self._service(line).history.add(fact, line.at)
+
+    def _read_state(self, data: bytes) -> None:
         at = counted = 0
         line = self._line
         find = finder(data)
@@ -204,8 +228,6 @@ class LogDigest:
         while mark is not None:
             self._mark_line(data, *mark)
             mark = next(marks, None)
-        self._at = last_time(data, self._clock) or self._at
-        self._advance(data)
 
     def _notice_services(self, data: bytes) -> None:
         """Read a few lines of the beginning: who writes here, and since when."""
@@ -227,7 +249,8 @@ class LogDigest:
         if service is None:
             if len(self._services) >= _MOST_SERVICES:
                 return _Service()
-            service = self._services[name] = _Service()
+            most = _LONG_HISTORY if self._only_history else MOST_ENTRIES
+            service = self._services[name] = _Service(history=HistoryBuilder(most))
         service.host = line.host or service.host
         return service
 
@@ -397,6 +420,7 @@ class LogDigest:
                 if tally.count >= _REPEATS
             ),
             routed_at=self._routed_at(service),
+            history=replace(service.history.result(self._shown), written_at=self._clock.written_at or None),
         )
 
     def _repeated(self, concern: Concern, tally: Tally) -> RepeatedLine:

@@ -13,16 +13,32 @@ DAYS: Final = 30
 MOST_ENTRIES: Final = 10_000
 MOST_BYTES: Final = 8 * 1024 * 1024
 
-OPTIONS: Final = (
+_COMMON: Final = (
     # the newest come first: whichever limit ends the output, only old entries are missing
     "--reverse",
     f"--since=-{DAYS}d",
-    f"--lines={MOST_ENTRIES}",
     "--output=json",
     "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_HOSTNAME,_PID",
     "--no-pager",
     "--quiet",
 )
+
+
+class Selection(msgspec.Struct, frozen=True):
+    """Options of journalctl, and the most bytes and seconds of its output. ``verb`` asks another host for it."""
+
+    verb: str
+    options: tuple[str, ...]
+    most_bytes: int
+    seconds: int
+
+
+RECENT: Final = Selection("J", (*_COMMON, f"--lines={MOST_ENTRIES}"), MOST_BYTES, 3)
+LONG: Final = Selection("T", (*_COMMON, f"--lines={10 * MOST_ENTRIES}"), 4 * MOST_BYTES, 30)
+KERNEL: Final = Selection(
+    "K", (*_COMMON, f"--lines={MOST_ENTRIES}", "--priority=err", "_TRANSPORT=kernel"), MOST_BYTES, 10
+)
+"""The errors of the kernel in all boots, for the processes that it has killed. It takes no unit."""
 
 _LATEST: Final = 2**55
 """Microseconds, in the year 3111."""

@@ -422,10 +422,15 @@ def _alternatives(fragments: tuple[bytes, ...]) -> re.Pattern[bytes]:
     return re.compile(b"|".join(map(re.escape, fragments)))
 
 
+def is_quiet(message: str) -> bool:
+    """Tell whether a message is of the level debug or trace."""
+    start = message[:_START]
+    return "[DBG]" in start or "[TRC]" in start or ("level" in start and _QUIET_LEVEL.search(start) is not None)
+
+
 def read_message(message: str) -> Statement | None:
     """Return what a message states, or ``None`` if no row knows it. Debug and trace lines do not count."""
-    start = message[:_START]
-    if "[DBG]" in start or "[TRC]" in start or ("level" in start and _QUIET_LEVEL.search(start)):
+    if is_quiet(message):
         return None
     is_route = " - rid:" in message and _RID.search(message) is not None
     for fragment, row in _rows(is_route=is_route):

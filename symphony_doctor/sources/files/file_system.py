@@ -57,6 +57,10 @@ class OpenLog(Protocol):
         """Return the size at the time of opening, in bytes."""
 
     @property
+    def offset(self) -> int:
+        """Return the first byte that can be read: of a log on another host, only the end is fetched."""
+
+    @property
     def written_at(self) -> float:
         """Return when it was last written, in Unix seconds."""
 
@@ -214,6 +218,10 @@ class _LocalLog(Struct, frozen=True):
     @property
     def size(self) -> int:
         return self.status.st_size
+
+    @property
+    def offset(self) -> int:
+        return 0
 
     @property
     def written_at(self) -> float:

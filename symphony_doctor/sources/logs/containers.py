@@ -27,6 +27,7 @@ async def collect_output(
     outputs: Outputs,
     *,
     is_first: bool = False,
+    since: float | None = None,
 ) -> Evidence[tuple[Log, ...]]:
     """Read the log of a container, and of the one before it in the same pod unless it ``is_first``.
 
@@ -55,7 +56,7 @@ async def collect_output(
             return Missing.of(Reason.NO_CONNECTION, host.url, first)
         return container_failure(host, host.url, first.errors, first.status)
     outputs.contents.update(contents)
-    reading = partial(read, tuple(contents), mask, deadline, mixed=False, utc=True, files=outputs)
+    reading = partial(read, tuple(contents), mask, deadline, mixed=False, utc=True, files=outputs, since=since)
     try:
         return await run_in_thread(reading, deadline)
     except TimeoutError:

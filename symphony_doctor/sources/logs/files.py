@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import UTC
+from functools import partial
 from itertools import chain
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Final
@@ -18,7 +19,7 @@ from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
 from symphony_doctor.sources.files.packed import SUFFIXES
 from symphony_doctor.sources.files.reading import read_failure
-from symphony_doctor.sources.logs.parts import LogPart, log_part_of
+from symphony_doctor.sources.logs.parts import LogPart, log_part_of, whole_log
 from symphony_doctor.sources.observation import GivenLog
 
 if TYPE_CHECKING:
@@ -73,6 +74,9 @@ _AT_ONCE: Final = 2.0
 BUDGET: Final = 16 * 1024 * 1024
 """Bytes of all files of one log that are looked at, unpacked: the newest."""
 
+_FETCHED: Final = 2 * BUDGET
+"""The same for the history of a log on another host, which is held in memory. One of this machine is read whole."""
+
 Mask = Callable[[str], str]
 """Takes the secrets out of a text."""
 
@@ -90,6 +94,8 @@ async def collect_own(
     mask: Mask,
     deadline: Deadline,
     files: FileSystem = LOCAL,
+    *,
+    since: float | None = None,
 ) -> Evidence[tuple[Log, ...]]:
     """Read the log that a node's nats.config names. Whatever cannot be read is missing with its reason."""
     if isinstance(config, Missing):
@@ -102,32 +108,40 @@ async def collect_own(
         return Missing.of(Reason.NO_LOG, config.where, "nats.config has no logfile: journalctl or docker has the log")
     utc = any(each.key == "logtime_utc" and each.shown == "true" for each in config.value.settings)
     try:
-        return await files.settle(lambda: _own(directory, named.value, mask, deadline, files=files, utc=utc), deadline)
+        reading = partial(_own, directory, named.value, mask, deadline, files=files, utc=utc, since=since)
+        return await files.settle(reading, deadline)
     except UnreachedError as error:
         return error.missing
     except TimeoutError:
         return Missing.of(Reason.READ_TIMED_OUT, named.value)
 
 
-async def collect_given(file: LogFile, mask: Mask, deadline: Deadline) -> GivenLog:
+async def collect_given(file: LogFile, mask: Mask, deadline: Deadline, *, since: float | None = None) -> GivenLog:
     """Read a file that was given: nats-server's log, `journalctl -o json` or `docker compose logs` output."""
     logs: Evidence[tuple[Log, ...]]
     try:
-        logs = await run_in_thread(lambda: read((file.path,), mask, deadline, mixed=True), deadline)
+        logs = await run_in_thread(lambda: read((file.path,), mask, deadline, mixed=True, since=since), deadline)
     except TimeoutError:
         logs = Missing.of(Reason.READ_TIMED_OUT, str(file.path))
     return GivenLog(file.name, str(file.path), logs)
 
 
 def _own(
-    directory: Path, configured: str, mask: Mask, deadline: Deadline, *, files: FileSystem, utc: bool
+    directory: Path,
+    configured: str,
+    mask: Mask,
+    deadline: Deadline,
+    *,
+    files: FileSystem,
+    utc: bool,
+    since: float | None,
 ) -> Evidence[tuple[Log, ...]]:
     path = locate(directory, configured, files)
     if path is None:
         return Missing.of(Reason.NO_LOG, configured, f"the log {configured} from nats.config is not in {directory}")
     if files.kind(path) not in {"file", None}:
         return Missing.of(Reason.NO_LOG, configured, f"the log {configured} from nats.config is not a file")
-    return read((path, *rotated(path, files)), mask, deadline, mixed=False, utc=utc, files=files)
+    return read((path, *rotated(path, files)), mask, deadline, mixed=False, utc=utc, files=files, since=since)
 
 
 def read(
@@ -138,16 +152,20 @@ def read(
     mixed: bool,
     utc: bool = False,
     files: LogFiles = LOCAL,
+    since: float | None = None,
 ) -> Evidence[tuple[Log, ...]]:
-    """Read the end of a log that is in these files, the newest first. Raises ``TimeoutError``."""
-    files.prepare_logs(paths, BUDGET)
+    """Read the end of a log that is in these files, the newest first. Raises ``TimeoutError``.
+
+    With ``since`` (Unix seconds), read only its history, but back to the first file that ends before that time.
+    """
+    files.prepare_logs(paths, BUDGET if since is None else _FETCHED)
     parts: list[LogPart] = []
     seen: set[tuple[int, int]] = set()
     left, truncated = BUDGET, False
     changed_at: float | None = None
     with ExitStack() as stack:
         for path in paths:
-            if left <= 0:
+            if (left <= 0) if since is None else any(_reaches(each, since) for each in parts):
                 truncated = True
                 break
             try:
@@ -157,7 +175,7 @@ def read(
                 if not log.is_regular or log.identity in seen:
                     continue
                 seen.add(log.identity)
-                part, size, whole = log_part_of(path, log, left, deadline)
+                part, size, whole = log_part_of(path, log, left, deadline) if since is None else whole_log(path, log)
             except TimeoutError:
                 raise
             except (OSError, ValueError) as error:
@@ -174,10 +192,15 @@ def read(
             truncated = truncated or not whole
         if not parts:
             return Missing.of(Reason.WRONG_KIND, str(paths[0]), "missing or not a file")
-        found = _digest(parts, paths[0], mask, deadline, mixed=mixed, utc=utc, truncated=truncated)
+        found = _digest(parts, paths[0], mask, deadline, mixed=mixed, utc=utc, truncated=truncated, since=since)
     if isinstance(found, Missing) or mixed or changed_at is None:
         return found
     return replace(found, value=tuple(replace(log, is_original=_is_original(log, changed_at)) for log in found.value))
+
+
+def _reaches(part: LogPart, since: float) -> bool:
+    """Tell whether older files are of no use: a part ends before a time, or its own begin is missing."""
+    return part.offset > 0 or (part.size > 0 and 0 < part.written_at < since)
 
 
 def _is_original(log: Log, changed_at: float) -> bool:
@@ -194,11 +217,12 @@ def _digest(
     mixed: bool,
     utc: bool,
     truncated: bool,
+    since: float | None,
 ) -> Evidence[tuple[Log, ...]]:
     from symphony_doctor.formats.logs.digest import LogDigest  # noqa: PLC0415 - only where there is a log
 
     def new() -> LogDigest:
-        return LogDigest(str(path), mask, mixed=mixed)
+        return LogDigest(str(path), mask, mixed=mixed, only_history=since is not None)
 
     digest = new()
     if not _fed(digest, parts, deadline, spare=deadline.remaining / 2, utc=utc):

@@ -33,22 +33,28 @@ async def collect_journal(
     deadline: Deadline,
     environment: Mapping[str, str],
     outputs: Outputs,
+    *,
+    since: float | None = None,
 ) -> Evidence[tuple[Log, ...]]:
-    """Read the newest entries of a unit, on a ``remote`` host or on this machine. The text is added to ``outputs``."""
-    name = Path(f"journalctl --unit {unit}")
+    """Read the newest entries of a unit, on a ``remote`` host or on this machine. The text is added to ``outputs``.
+
+    Without a unit, read those of the kernel. ``since`` is as in ``read``.
+    """
+    name = Path(f"journalctl --unit {unit}" if unit else "journalctl _TRANSPORT=kernel")
+    selection = journal.KERNEL if not unit else journal.RECENT if since is None else journal.LONG
 
     def digest(output: bytes) -> Evidence[tuple[Log, ...]]:
         outputs.contents[name] = journal.journal_lines(output)
         if not outputs.contents[name]:
             why = f"{name} shows no entry of the last {journal.DAYS} days to this user"
             return Missing.of(Reason.NO_LOG, str(name), why)
-        return read((name,), mask, deadline, mixed=False, utc=True, files=outputs)
+        return read((name,), mask, deadline, mixed=False, utc=True, files=outputs, since=since)
 
     try:
         if remote is None:
-            output = await _local(unit, environment, deadline.remaining * _SHARE)
+            output = await _local(unit, selection, environment, deadline.remaining * _SHARE)
         else:
-            output = await remote.settle(partial(remote.journal, unit), deadline)
+            output = await remote.settle(partial(remote.journal, unit, selection), deadline)
         return await run_in_thread(partial(digest, output), deadline)
     except UnreachedError as error:
         return error.missing
@@ -56,7 +62,7 @@ async def collect_journal(
         return Missing.of(Reason.READ_TIMED_OUT, str(name))
 
 
-async def _local(unit: str, environment: Mapping[str, str], seconds: float) -> bytes:
+async def _local(unit: str, selection: journal.Selection, environment: Mapping[str, str], seconds: float) -> bytes:
     """Return what journalctl prints within some seconds. Raises ``TimeoutError`` if it has printed nothing by then."""
     program = shutil.which("journalctl", path=environment.get("PATH"))
     started: list[asyncio.subprocess.Process] = []
@@ -65,7 +71,7 @@ async def _local(unit: str, environment: Mapping[str, str], seconds: float) -> b
         return b""
     try:
         starting = asyncio.create_subprocess_exec(
-            *(program, f"--unit={unit}", *journal.OPTIONS),
+            *(program, *([f"--unit={unit}"] if unit else []), *selection.options),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.DEVNULL,
@@ -75,7 +81,7 @@ async def _local(unit: str, environment: Mapping[str, str], seconds: float) -> b
         await complete_start(starting, started.append)
         pipe = started[0].stdout
         async with asyncio.timeout(seconds):
-            while pipe is not None and (block := await pipe.read(journal.MOST_BYTES - len(output))):
+            while pipe is not None and (block := await pipe.read(selection.most_bytes - len(output))):
                 output += block
     except TimeoutError:
         if not output:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.log import Log
+from symphony_doctor.model.log_history import EntryKind, History
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs.outputs import Outputs
@@ -20,6 +22,8 @@ from symphony_doctor.sources.remote.container_host import ContainerHost, docker_
 from symphony_doctor.sources.request import Request
 
 _NO_LOGS = Missing.of(Reason.NOT_GIVEN, detail="logs (--exclude logs)")
+_HISTORY_SECONDS = 600.0
+"""For the whole logs of all nodes, which can have gigabytes."""
 
 
 async def with_logs(
@@ -32,12 +36,13 @@ async def with_logs(
     """Read the logs that the nodes' nats.config name, and those given: it would delay the network beside it."""
     if not request.read_logs:
         return [replace(each, log=_NO_LOGS) for each in files], []
-    deadline = Deadline.after(request.seconds)
+    past = request.history_since
+    deadline = Deadline.after(request.seconds if past is None else max(request.seconds, _HISTORY_SECONDS))
     own, given = await asyncio.gather(
         asyncio.gather(
             *(_own_log(request, node, each, hosts, mask, deadline) for node, each in zip(nodes, files, strict=True))
         ),
-        asyncio.gather(*(log_files.collect_given(each, mask, deadline) for each in request.logs)),
+        asyncio.gather(*(log_files.collect_given(each, mask, deadline, since=past) for each in request.logs)),
     )
     since = request.logs_since
     read = [replace(each, log=_recent(log, since)) for each, (log, _) in zip(files, own, strict=True)]
@@ -57,26 +62,41 @@ async def _own_log(
     deadline: Deadline,
 ) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
     """Return the logs of a node, and the text of those that are no files: the journal, or a container's output."""
-    config, outputs = files.nats_config, Outputs({})
+    config, outputs, since = files.nats_config, Outputs({}), request.history_since
     has_file = isinstance(config, Seen) and config.value.log_file is not None and config.value.log_file.value
     host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
     if isinstance(host, ContainerHost) and not has_file:
         from symphony_doctor.sources.logs.containers import collect_output  # noqa: PLC0415 - rarely needed
 
         is_first = isinstance(files.pod, Seen) and files.pod.value.last_exit is None and not files.pod.value.restarts
-        return await collect_output(host, mask, deadline, request.environment, outputs, is_first=is_first), outputs
+        output = collect_output(host, mask, deadline, request.environment, outputs, is_first=is_first, since=since)
+        return await output, outputs
     base = Path(files.log_base or node.directory)
-    reading = log_files.collect_own(base, config, mask, deadline, hosts.files(node))
+    reading = log_files.collect_own(base, config, mask, deadline, hosts.files(node), since=since)
     if not isinstance(files.instance, Seen):
         return await reading, outputs
-    if not (unit := files.instance.value.unit):
+    if not (unit := files.instance.value.unit) and since is None:
         return _as_original(await reading), outputs
     from symphony_doctor.sources.logs.journal import collect_journal  # noqa: PLC0415 - only where there is a unit
 
     remote = hosts.remote(node, node.host) if node.host is not None else None
-    journal = collect_journal(unit, remote, mask, deadline, request.environment, outputs)
-    file, entries = await asyncio.gather(reading, journal)
-    return _as_original(_joined(file, entries) if has_file else entries), outputs
+    journal = partial(
+        collect_journal, remote=remote, mask=mask, deadline=deadline, environment=request.environment, since=since
+    )
+    if unit:
+        file, entries = await asyncio.gather(reading, journal(unit, outputs=outputs))
+        logs = _joined(file, entries) if has_file else entries
+    else:
+        logs = await reading
+    if since is not None and isinstance(logs, Seen) and isinstance(kernel := await journal("", outputs=outputs), Seen):
+        logs = replace(logs, value=(*logs.value, *map(_kills_of, kernel.value)))
+    return _as_original(logs), outputs
+
+
+def _kills_of(kernel: Log) -> Log:
+    """Keep only the killed servers of the kernel's log: its other errors are not those of a node."""
+    entries = kernel.history.entries if kernel.history else ()
+    return replace(kernel, history=History(tuple(each for each in entries if each.kind is EntryKind.OUT_OF_MEMORY)))
 
 
 def _joined(file: Evidence[tuple[Log, ...]], journal: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:

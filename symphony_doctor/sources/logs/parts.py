@@ -5,8 +5,8 @@ from __future__ import annotations
 import codecs
 import errno
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -118,6 +118,26 @@ def log_part_of(path: Path, log: OpenLog, left: int, deadline: Deadline) -> tupl
     offset -= offset % _UNIT
     part = LogPart(path, offset, size, log.written_at, lambda at: _as_utf_8(blocks(at - at % _UNIT), encoding))
     return part, size - offset, whole
+
+
+def whole_log(path: Path, log: OpenLog) -> tuple[LogPart, int, bool]:
+    """Return all that there is of a file, as ``log_part_of`` does. A compressed one is unpacked while it is read."""
+    head = log.read(packed.HEAD, 0)
+    blocks: Callable[[int], Iterator[bytes]] = partial(_blocks, log, end=log.size)
+    if (packing := packed.packing_of(head)) is not None:
+        blocks = partial(_unpacking, log, packing)
+        with closing(_unpacking(log, packing, 0)) as first:
+            head = next(first, b"")
+    encoding = wide_encoding(head)
+    offset = -(-log.offset // _UNIT) * _UNIT
+    read = blocks if encoding is None else lambda at: _as_utf_8(blocks(at - at % _UNIT), encoding)
+    return LogPart(path, offset, log.size, log.written_at, read), log.size - offset, offset == 0
+
+
+def _unpacking(log: OpenLog, packing: str, _at: int) -> Generator[bytes]:
+    """Yield what a compressed file contains, up to its first damage."""
+    with log.stream() as file, closing(packed.unpack(file, packing, BLOCK)) as blocks, suppress(EOFError):
+        yield from blocks
 
 
 def _blocks(log: OpenLog, at: int, end: int) -> Iterator[bytes]:

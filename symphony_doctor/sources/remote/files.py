@@ -19,6 +19,7 @@ from typing import BinaryIO, Final, TypeVar
 
 from msgspec import Struct
 
+from symphony_doctor.formats.logs.journal import RECENT, Selection
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
@@ -56,6 +57,11 @@ class RemoteLog(Struct, frozen=True):
         return self.found.size
 
     @property
+    def offset(self) -> int:
+        """Return where the fetched end begins."""
+        return self.size - len(self.found.content)
+
+    @property
     def written_at(self) -> float:
         """Return when it was last written, in Unix seconds."""
         return self.found.written_at
@@ -72,7 +78,7 @@ class RemoteLog(Struct, frozen=True):
 
     def read(self, count: int, at: int) -> bytes:
         """Return at most ``count`` bytes from an offset of the file on."""
-        start = at - (self.size - len(self.found.content))
+        start = at - self.offset
         # what a gzipped file begins with is asked of files of which only the end is here, too
         return self.found.content[max(0, start) : max(0, start + count)]
 
@@ -257,11 +263,12 @@ class RemoteFiles:
             self._want(Query("V"))
         return self.facts.processes or ()
 
-    def journal(self, unit: str) -> bytes:
-        """Return the newest entries of a unit in the journal of the host."""
-        if unit not in self.facts.journals:
-            self._want(Query("J", unit))
-        return self.facts.journals.get(unit, b"")
+    def journal(self, unit: str, selection: Selection = RECENT) -> bytes:
+        """Return the newest entries of a unit, or of the kernel, in the journal of the host."""
+        query = Query(selection.verb, unit)
+        if query not in self.facts.journals:
+            self._want(query)
+        return self.facts.journals.get(query, b"")
 
     async def listening_ports(self, deadline: Deadline) -> frozenset[int]:
         """Return the ports on which something listens there. Raises ``UnreachedError``, ``TimeoutError``."""

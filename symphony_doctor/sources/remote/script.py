@@ -15,6 +15,8 @@ with a dot, and is answered in the same order:
     g path      what is there, its inode, size and time, and the end of its content
     V           the processes of servers at once, in the same form, without threads and limits
     J unit      the newest entries of the unit in the journal, a line of JSON each
+    T unit      the same, ten times as many
+    K           the same for the errors of the kernel
     B bytes dir the lines of ls for the blocks of the streams in dir that follow, then the SHA-256 of those below bytes
     b names     the names of these streams, with spaces between them
     H path      its SHA-256, or nothing
@@ -108,6 +110,10 @@ blocks() {
   QUOTING_STYLE=literal find "$@" \( -name msgs -o -type f -name '*.blk' \) -exec ls -ldn {} + && echo +
   find "$@" -type f -name '*.blk' -size -"$left"c -exec sha256sum {} +
 }
+entries() {
+  t=; command -v timeout >/dev/null 2>&1 && t="timeout $1"; c=$2; shift 2
+  $t journalctl "$@" 2>/dev/null | head -c "$c" | grep '^{'; echo .
+}
 answer() {
   case $1 in
   P) what "$2"; echo "$k$r$h" >&3;;
@@ -122,8 +128,9 @@ answer() {
   G|F) left=$2;;
   g) what "$2"; log "$2" >&3;;
   V) listed 2>/dev/null >&3; echo >&3; echo . >&3;;
-  J) t=; command -v timeout >/dev/null 2>&1 && t='timeout 3'
-    { $t journalctl --unit="$2" JOURNAL 2>/dev/null | head -c JOURNAL_BYTES | grep '^{'; echo .; } >&3;;
+  J) entries JOURNAL_J --unit="$2" >&3;;
+  T) entries JOURNAL_T --unit="$2" >&3;;
+  K) entries JOURNAL_K >&3;;
   B) left=${2%% *}; q=${2#* };;
   b) (cd "$q" && blocks $2) >&3 2>/dev/null; echo . >&3;;
   H) line "$(sha256sum <"$2")" 2>/dev/null >&3;;
@@ -269,7 +276,7 @@ class HostFacts(Struct):
     disks: dict[str, Disk | None] = field(default_factory=dict)
     ports: frozenset[int] | None = None
     processes: tuple[ServerProcess, ...] | None = None
-    journals: dict[str, bytes] = field(default_factory=dict)
+    journals: dict[Query, bytes] = field(default_factory=dict)
     read: set[str] = field(default_factory=set)
     contents: dict[str, bytes] = field(default_factory=dict)
     written: dict[str, float] = field(default_factory=dict)
@@ -282,7 +289,9 @@ class AnswerError(ValueError):
 
 def script(mark: str) -> bytes:
     """Return the script, which writes a mark behind each answer."""
-    text = _SCRIPT.replace("JOURNAL_BYTES", str(journal.MOST_BYTES)).replace("JOURNAL", " ".join(journal.OPTIONS))
+    text = _SCRIPT
+    for each in (journal.RECENT, journal.LONG, journal.KERNEL):
+        text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.seconds), str(each.most_bytes), *each.options)))
     return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
 
 
@@ -325,8 +334,8 @@ def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # no
             facts.ports = frozenset(int(each, 16) for each in re.findall(r"\b[0-9A-F]{4}\b", _line(reader)))
         case "V":
             facts.processes = server_processes(_block(reader))
-        case "J":
-            facts.journals[ask.path] = _block(reader)
+        case "J" | "T" | "K":
+            facts.journals[ask] = _block(reader)
         case "G":
             facts.logs.update((path, _log(reader)) for path in ask.paths)
 

@@ -1,0 +1,83 @@
+"""Profiles of the Go runtime of each server (PROFILEZ), for a support bundle."""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct, field
+
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.observation import ServerAnswers
+
+if TYPE_CHECKING:
+    from symphony_doctor.sources.nats.connection import Connection
+
+GOROUTINES: Final = "goroutine.txt"
+CPU_SECONDS: Final = 5
+
+_OPTIONS: Final[Mapping[str, Mapping[str, int | str]]] = {
+    # equal stacks are counted: one stack for each goroutine can exceed what a server sends to a client
+    GOROUTINES: {"name": "goroutine", "debug": 1},
+    "heap.pprof": {"name": "heap"},
+    "cpu.pprof": {"name": "cpu", "duration": CPU_SECONDS * 10**9},
+}
+_LARGEST: Final = 64 * 1024 * 1024
+_GZIP: Final = b"\x1f\x8b"
+
+
+class Profiles(Struct):
+    """The profiles of a run, by the id of the server and the name of the file. They are not compressed.
+
+    Without ``is_asked``, only servers that left a request unanswered are asked, and only for their goroutines.
+    """
+
+    is_asked: bool
+    found: dict[tuple[str, str], Evidence[bytes]] = field(default_factory=dict)
+
+    async def fetch(
+        self, connections: Sequence[Connection], servers: Mapping[str, ServerAnswers], seconds: float
+    ) -> None:
+        """Ask the servers side by side, each for one profile after the other."""
+
+        async def of(server_id: str, answers: ServerAnswers) -> None:
+            own = (each for each in connections if each.server_id == server_id)
+            way = next(own, connections[0])
+            for name in _OPTIONS if self.is_asked else (GOROUTINES,) if _is_stalled(answers) else ():
+                deadline = Deadline.after(seconds + CPU_SECONDS * ("duration" in _OPTIONS[name]))
+                options = _OPTIONS[name]
+                found = await way.ask(
+                    server_id, "PROFILEZ", _Profilez, _content, deadline, is_recorded=False, **options
+                )
+                self.found[server_id, name] = found if isinstance(found, Missing) else found.value
+
+        if connections:
+            await asyncio.gather(*(of(*each) for each in servers.items()))
+
+
+def _is_stalled(answers: ServerAnswers) -> bool:
+    asked = (answers.server, answers.routes, answers.jetstream, answers.meta_group, answers.health)
+    return any(isinstance(each, Missing) and each.reason is Reason.REQUEST_TIMED_OUT for each in asked)
+
+
+class _Profilez(Struct):
+    profile: bytes | None = None
+    error: str = ""
+
+
+def _content(answer: _Profilez) -> Evidence[bytes]:
+    """Return a profile unpacked, so that the search for secrets sees its texts."""
+    content = answer.profile or b""
+    if content.startswith(_GZIP):
+        unpacker = zlib.decompressobj(wbits=31)
+        try:
+            content = unpacker.decompress(content, _LARGEST)
+        except zlib.error:
+            content = b""
+        content = content if unpacker.eof else b""
+    if not content:
+        return Missing.of(Reason.UNEXPECTED_RESPONSE, "PROFILEZ", f"an error: {answer.error or 'no valid profile'}")
+    return Seen(content, "PROFILEZ")
