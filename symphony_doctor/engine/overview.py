@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import combinations
 
+from symphony_doctor.engine.episodes import timeline_of
 from symphony_doctor.engine.moments import moments_of
 from symphony_doctor.engine.placements import placements_of
 from symphony_doctor.engine.verified import verified_of
@@ -12,6 +13,7 @@ from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.jetstream import Replica
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
+from symphony_doctor.model.timeline import DAY, Timeline
 
 
 def overview_of(cluster: Cluster) -> Overview:
@@ -24,7 +26,14 @@ def overview_of(cluster: Cluster) -> Overview:
         verified=verified_of(cluster),
         probe=cluster.probe.value if isinstance(cluster.probe, Seen) else None,
         backup_at=_backup_at(cluster),
+        timeline=_last_day(cluster),
     )
+
+
+def _last_day(cluster: Cluster) -> Timeline | None:
+    if not any(isinstance(node.log, Seen) for node in cluster.nodes):
+        return None
+    return timeline_of(cluster, cluster.observed_at - DAY, cluster.observed_at)
 
 
 def _backup_at(cluster: Cluster) -> float | None:

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.probe import ProbeResults
+from symphony_doctor.model.timeline import Timeline
 
 
 class NodeState(StrEnum):
@@ -199,6 +200,8 @@ class Overview(Struct, frozen=True):
     probe: ProbeResults | None = None
     backup_at: float | None = None
     """the start of the newest complete backup in Unix seconds; 0 without one, ``None`` if unknown"""
+    timeline: Timeline | None = None
+    """the last 24 hours; ``None`` if no log was read"""
 
 
 EMPTY = Overview()

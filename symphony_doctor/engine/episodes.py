@@ -1,0 +1,197 @@
+"""The timeline of a cluster: the events in all logs, grouped into episodes."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
+from typing import Final
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from symphony_doctor.engine.absences import Witnesses, down_periods, stalled_periods, unlogged_periods
+from symphony_doctor.engine.log_clocks import NodeHistory, clock_offset, histories_of
+from symphony_doctor.engine.outages import SHORTEST, has_witnesses, outages_of, without_majority
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.log_history import EntryKind
+from symphony_doctor.model.timeline import DOWN, Absence, Episode, Event, EventKind, Outage, Scope, Timeline
+
+_AFTERMATH: Final = 15.0
+"""Seconds after an episode in which further trouble still belongs to it."""
+
+_BEFORE: Final = 60.0
+"""Seconds before an absence in which a full disk or a repair counts as its begin."""
+
+_NEXT_RESTART: Final = 600.0
+_SAME: Final = 3.0
+"""Seconds within which the times of one event agree on all nodes, estimates included."""
+
+_CAUSES: Final = frozenset({EventKind.DISK_FULL, EventKind.REPAIR})
+_AS_EVENTS: Final = {
+    EntryKind.RELOADED: EventKind.RELOADED,
+    EntryKind.RELOAD_REFUSED: EventKind.RELOAD_REFUSED,
+    EntryKind.STREAM_DELETED: EventKind.STREAM_DELETED,
+    EntryKind.DISK_FULL: EventKind.DISK_FULL,
+}
+
+
+def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[Event] = ()) -> Timeline:
+    """Return the episodes that reach into a period, in Unix seconds."""
+    histories = histories_of(cluster)
+    witnesses = Witnesses(histories)
+    absences = list(unlogged_periods(histories, witnesses))
+    for history in histories:
+        down = [_with_container(each, history) for each in down_periods(history, witnesses)]
+        absences += (*down, *stalled_periods(history, down))
+    absences.sort(key=attrgetter("at"))
+    outages = outages_of(histories, absences, witnesses)
+    drafts = _drafts(list(_named(absences, histories)), outages)
+    events = sorted((*_events(histories, witnesses), *repairs), key=attrgetter("at"))
+    episodes = _with_rolling_restarts(sorted(_episodes(drafts, events), key=attrgetter("at")))
+    within = (each for each in episodes if each.until >= since and each.at <= until)
+    return Timeline(since, until, tuple(each.lane for each in histories), tuple(within))
+
+
+def _with_container(absence: Absence, history: NodeHistory) -> Absence:
+    """Take the reason of a kill from the last exit of the node's container."""
+    ended = history.node.pod.value.last_exit if isinstance(history.node.pod, Seen) else None
+    if ended and ended.out_of_memory and ended.at and absence.at - _SAME <= ended.at <= absence.until + _SAME:
+        return replace(absence, cause=Event(min(ended.at, absence.at), EventKind.OUT_OF_MEMORY, absence.node))
+    return absence
+
+
+def _named(absences: Sequence[Absence], histories: Sequence[NodeHistory]) -> Iterator[Absence]:
+    """Call a node without a quorum cut off if the others still had one."""
+    lost = list(without_majority(absences, len(histories)))
+    for each in absences:
+        at = bisect_right(lost, each.at + _SAME / 2, key=attrgetter("at"))
+        is_alone = not (at and lost[at - 1].until > each.at) and has_witnesses(histories, each)
+        is_cut_off = is_alone and each.cause.kind is EventKind.NO_QUORUM
+        yield replace(each, cause=replace(each.cause, kind=EventKind.CUT_OFF)) if is_cut_off else each
+
+
+class _Draft(Struct):
+    at: float
+    until: float
+    absences: list[Absence] = field(default_factory=list)
+    outages: list[Outage] = field(default_factory=list)
+    events: list[Event] = field(default_factory=list)
+
+
+def _drafts(absences: Sequence[Absence], outages: Sequence[Outage]) -> list[_Draft]:
+    drafts: list[_Draft] = []
+    every: list[Absence | Outage] = [*absences, *outages]
+    for each in sorted(every, key=attrgetter("at")):
+        # a node that goes down after all was well again has a cause of its own
+        is_new = isinstance(each, Absence) and each.cause.kind in DOWN
+        if not drafts or each.at > drafts[-1].until + (_SAME if is_new else _AFTERMATH):
+            drafts.append(_Draft(each.at, each.until))
+        draft = drafts[-1]
+        draft.until = max(draft.until, each.until)
+        if isinstance(each, Outage):
+            draft.outages.append(each)
+            continue
+        draft.absences.append(each)
+        draft.events += _begin_and_end(each, draft)
+    return drafts
+
+
+def _begin_and_end(absence: Absence, draft: _Draft) -> list[Event]:
+    """Return the events of an absence; none for complaints that only follow from the trouble before them."""
+    kind = absence.cause.kind
+    is_brief = absence.until - absence.at < SHORTEST and not absence.is_open
+    is_known = any(each.at + _SAME / 2 < absence.at < each.until and each.scope is Scope.ALL for each in draft.outages)
+    if kind not in DOWN and draft.events and (is_brief or is_known):
+        return []
+    if absence.is_open or kind is EventKind.NO_QUORUM:
+        return [absence.cause]
+    end = EventKind.STARTED if kind in DOWN - {EventKind.LEFT} else EventKind.RETURNED
+    return [absence.cause, Event(absence.until, end, absence.node)]
+
+
+def _events(histories: Sequence[NodeHistory], witnesses: Witnesses) -> Iterator[Event]:
+    """Yield the events that take no time."""
+    names = {each.node.peer_name: each.name for each in histories}
+    leader = Event(0.0, EventKind.ELECTION, "")
+    elections = ((entry.at, each, entry) for each in histories for entry in each.of(EntryKind.META_LEADER))
+    for at, history, entry in sorted(elections, key=lambda each: each[0]):
+        # a node that returns logs the leader that it finds
+        if (name := names.get(entry.about, "") if entry.about else history.name) not in {"", leader.node}:
+            leader = Event(at, EventKind.ELECTION, name)
+            yield leader
+    for history in histories:
+        yield from _own_events(history)
+    for witness, entry in witnesses.closed:
+        if witnesses.reopened_at(witness, entry) != entry.at:
+            yield Event(entry.at, EventKind.ROUTE_LOST, witness, witnesses.peer_of(entry) or entry.about)
+
+
+def _own_events(history: NodeHistory) -> Iterator[Event]:
+    node, skew = history.node, clock_offset(history.node) or 0.0
+    for entry in history.entries:
+        if entry.kind in _AS_EVENTS:
+            yield Event(entry.at, _AS_EVENTS[entry.kind], history.name, entry.about or entry.text)
+        elif entry.kind is EntryKind.READY:
+            yield Event(entry.at, EventKind.STARTED, history.name)
+    if isinstance(node.server, Seen):
+        started, loaded = node.server.value.started_at - skew, node.server.value.config_loaded_at - skew
+        if not history.covers(started + _SAME):
+            yield Event(started, EventKind.STARTED, history.name)
+        if loaded - started > _SAME and not history.covers(loaded):
+            yield Event(loaded, EventKind.RELOADED, history.name)
+    # the time of a copy is that of the copying
+    if isinstance(node.instance, Seen) and isinstance(node.nats_config, Seen) and node.nats_config.value.written_at:
+        yield Event(node.nats_config.value.written_at - skew, EventKind.FILE_CHANGED, history.name, "nats.config")
+
+
+def _episodes(drafts: list[_Draft], events: Iterable[Event]) -> Iterator[Episode]:
+    """Give each event to the draft that it falls into; the others become episodes of their own."""
+    loose: list[list[Event]] = []
+    for event in events:
+        lead = _BEFORE if event.kind in _CAUSES else _SAME if event.kind is EventKind.ROUTE_LOST else 0.0
+        at = bisect_right(drafts, event.at + lead, key=attrgetter("at"))
+        if at and event.at <= drafts[at - 1].until + (_AFTERMATH if event.kind in _FOLLOWING else 0.0):
+            if not _is_explained(event, drafts[at - 1]):
+                drafts[at - 1].events.append(event)
+        elif loose and event.at - loose[-1][-1].at < _BEFORE and _belongs_to(event, loose[-1][0]):
+            loose[-1].append(event)
+        else:
+            loose.append([event])
+    yield from (Episode(each[-1].at, tuple(each)) for each in loose)
+    for draft in drafts:
+        ordered = sorted(draft.events, key=attrgetter("at"))
+        if not ordered or ordered[0].at > draft.at:
+            # a peer has forced an election without being absent
+            ordered.insert(0, Event(draft.at, EventKind.ELECTION, ""))
+        yield Episode(draft.until, tuple(ordered), tuple(draft.absences), tuple(draft.outages))
+
+
+_FOLLOWING: Final = frozenset({EventKind.ELECTION, EventKind.ROUTE_LOST, EventKind.STARTED, EventKind.REPAIR})
+
+
+def _belongs_to(event: Event, first: Event) -> bool:
+    return event.kind is first.kind or (first.kind is EventKind.STARTED and event.kind in _FOLLOWING - _CAUSES)
+
+
+def _is_explained(event: Event, draft: _Draft) -> bool:
+    """Tell whether an event only repeats an absence."""
+    if event.kind is EventKind.STARTED:
+        return any(each.node == event.node and abs(each.until - event.at) < _SAME for each in draft.absences)
+    return event.kind is EventKind.ROUTE_LOST and bool(draft.absences)
+
+
+def _with_rolling_restarts(episodes: Iterable[Episode]) -> list[Episode]:
+    """Join the restarts of different nodes that follow each other without an outage."""
+    found: list[Episode] = []
+    for each in episodes:
+        at = next((at for at in range(len(found) - 1, max(-1, len(found) - 4), -1) if found[at].absences), None)
+        if at is not None and each.absences and each.at - found[at].until < _NEXT_RESTART:
+            events = tuple(event for one in (*found[at:], each) for event in one.events)
+            joined = Episode(each.until, events, found[at].absences + each.absences, found[at].outages + each.outages)
+            if joined.is_rolling_restart and len({one.node for one in joined.absences}) == len(joined.absences):
+                found[at:] = [joined]
+                continue
+        found.append(each)
+    return found

@@ -1,0 +1,157 @@
+"""The past of a cluster: episodes with their events and outages. Times are Unix seconds by the doctor's clock."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+from msgspec import Struct
+
+DAY: Final = 86_400.0
+
+
+class EventKind(StrEnum):
+    """The kind of an event.
+
+    killed: the process ended without a shutdown or a fatal line. left: its peers lost their routes to a node whose own
+    log is missing. cut-off: a running node had no quorum while the others had one. no-quorum: it had none, and the
+    others had none either, or their logs are missing.
+    """
+
+    STOPPED = "stopped"
+    KILLED = "killed"
+    OUT_OF_MEMORY = "out-of-memory"
+    CRASHED = "crashed"
+    LEFT = "left"
+    CUT_OFF = "cut-off"
+    NO_QUORUM = "no-quorum"
+    STARTED = "started"
+    RETURNED = "returned"
+    ROUTE_LOST = "route-lost"
+    ELECTION = "election"
+    RELOADED = "reloaded"
+    RELOAD_REFUSED = "reload-refused"
+    FILE_CHANGED = "file-changed"
+    STREAM_DELETED = "stream-deleted"
+    DISK_FULL = "disk-full"
+    REPAIR = "repair"
+
+
+UNPLANNED: Final = frozenset({EventKind.KILLED, EventKind.OUT_OF_MEMORY, EventKind.CRASHED})
+DOWN: Final = UNPLANNED | {EventKind.STOPPED, EventKind.LEFT}
+
+
+class Event(Struct, frozen=True):
+    """Something that happened on a node; a repair has none. With ``is_estimated``, no line states the time."""
+
+    at: float
+    kind: EventKind
+    node: str
+    detail: str = ""
+    is_estimated: bool = False
+
+
+class Absence(Struct, frozen=True):
+    """A period in which a node was down or had no quorum, from its ``cause`` on.
+
+    With ``is_open``, its end is not in the logs. Without ``is_whole``, only some of the node's streams were affected.
+    """
+
+    cause: Event
+    until: float
+    is_open: bool = False
+    is_whole: bool = True
+
+    @property
+    def at(self) -> float:
+        """Return its begin."""
+        return self.cause.at
+
+    @property
+    def node(self) -> str:
+        """Return its node."""
+        return self.cause.node
+
+
+class Scope(StrEnum):
+    """The writes that failed: all, those to some streams, or those through one node while the others are unknown."""
+
+    ALL = "all"
+    STREAMS = "streams"
+    NODE = "node"
+
+
+class Outage(Struct, frozen=True):
+    """A period in which writes to replicated streams failed. With ``is_open``, its end is not in the logs."""
+
+    at: float
+    until: float
+    scope: Scope
+    node: str = ""
+    is_open: bool = False
+
+
+class Episode(Struct, frozen=True):
+    """Events that overlap or follow each other closely, by time."""
+
+    until: float
+    events: tuple[Event, ...]
+    absences: tuple[Absence, ...] = ()
+    outages: tuple[Outage, ...] = ()
+
+    @property
+    def first(self) -> Event:
+        """Return what came first."""
+        return self.events[0]
+
+    @property
+    def at(self) -> float:
+        """Return its begin."""
+        return self.first.at
+
+    @property
+    def is_open(self) -> bool:
+        """Tell whether its end is not in the logs."""
+        return any(each.is_open for each in self.absences)
+
+    @property
+    def is_incident(self) -> bool:
+        """Tell whether it has an outage, or a node ended unexpectedly."""
+        return bool(self.outages) or any(each.kind in UNPLANNED for each in self.events)
+
+    @property
+    def is_rolling_restart(self) -> bool:
+        """Tell whether several nodes were stopped and started without an outage."""
+        is_planned = all(each.cause.kind is EventKind.STOPPED and not each.is_open for each in self.absences)
+        return is_planned and not self.outages and len({each.node for each in self.absences}) > 1
+
+    def seconds_of(self, scope: Scope) -> float:
+        """Return the length of its outages of one scope."""
+        return sum(each.until - each.at for each in self.outages if each.scope is scope)
+
+
+class Lane(Struct, frozen=True):
+    """A node, and the period that its logs cover; ``None`` without a log, and ``why`` then has the reason.
+
+    ``shift`` are the seconds that were added to the times in its log, for its time zone and its clock.
+    """
+
+    node: str
+    covered: tuple[float, float] | None
+    why: str = ""
+    shift: float = 0.0
+
+
+class Timeline(Struct, frozen=True):
+    """The episodes that reach into a period, oldest first."""
+
+    since: float
+    until: float
+    lanes: tuple[Lane, ...] = ()
+    episodes: tuple[Episode, ...] = ()
+
+    def gaps(self, lane: Lane) -> tuple[tuple[float, float], ...]:
+        """Return the parts of the period that the logs of a node do not cover."""
+        first, last = lane.covered or (self.until, self.until)
+        parts = ((self.since, min(first, self.until)), (max(last, self.since), self.until))
+        return tuple((begin, end) for begin, end in parts if end - begin >= 1)
