@@ -22,6 +22,7 @@ from symphony_doctor.bundles.manifest import (
     to_json,
 )
 from symphony_doctor.errors import InputError
+from symphony_doctor.formats import pprof
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.formats.secrets.find import SecretKind
@@ -84,10 +85,13 @@ def clean(files: Iterable[BundleFile], known: Secrets) -> tuple[list[BundleFile]
 
 def _clean(file: BundleFile, name: str, known: Secrets) -> BundleFile | None:
     origin, _ = known.clean(file.origin)
-    _register_seen(file.content, known)
+    is_profile = name.endswith(pprof.SUFFIX)
+    _register_seen(pprof.texts_of(file.content) if is_profile else file.content, known)
     if not known.leaks(file.content, words=False):
         same = name == file.name and origin == file.origin
         return file if same else BundleFile(name, file.content, origin)
+    if is_profile:
+        return None  # masking would break its lengths
     form = _FORMS.get(name.rpartition(".")[2], Form.PLAIN)
     text, _ = known.clean(file.content.decode("utf-8", "replace"), form)
     # a second time, it finds nothing, or masking brings forth what it looks for

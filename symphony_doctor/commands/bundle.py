@@ -97,6 +97,9 @@ def command() -> None:
 )
 @click.option("--since", type=DURATION, metavar="D", help="Include only log lines since this time, such as 24h.")
 @click.option("--anonymize", is_flag=True, help="Replace people, companies, hosts and addresses with pseudonyms.")
+@click.option(
+    "--profiles", is_flag=True, help="Add the goroutine, heap and CPU profiles of each server. Takes 5 s longer."
+)
 def collect(
     request: Request,
     output: Path | None,
@@ -104,6 +107,7 @@ def collect(
     excluded: tuple[str, ...],
     since: float | None,
     anonymize: bool,
+    profiles: bool,
 ) -> int:
     """Collect the same evidence as `run`, and write it with the report to one file.
 
@@ -122,8 +126,11 @@ def collect(
         raise UsageError("bundle collect cannot be used with --bundle")
     if LOGS in excluded and (request.logs or since is not None):
         raise UsageError("--exclude logs cannot be used with --log or --since")
+    if profiles and (anonymize or not request.network):
+        why = "--anonymize: profiles name accounts and streams" if anonymize else "--offline"
+        raise UsageError(f"--profiles cannot be used with {why}")
     start = time.time() - since if since is not None else None
-    options = BundleOptions(size("--max-size", max_size), frozenset(excluded), start, anonymize)
+    options = BundleOptions(size("--max-size", max_size), frozenset(excluded), start, anonymize, profiles)
     if output is not None:
         check_writable(output)
     made = run_interruptible(make_bundle(request, output, options))
@@ -151,11 +158,13 @@ def verify(file: Path) -> int:
     The doctor compares every file with the manifest, and the evidence with its schema. The search for secrets is
     stricter than the one that masked them: it reports every value that may be secret.
     """
+    from symphony_doctor.formats import pprof
     from symphony_doctor.formats.secrets.detector import detect
     from symphony_doctor.sources.bundle import read_bundle
     from symphony_doctor.sources.name_redaction import names_in
 
     def search(names: tuple[bytes, ...], found: list[str], name: str, content: bytes) -> None:
+        content = pprof.texts_of(content) if name.endswith(pprof.SUFFIX) else content
         for each in names:
             content = content.replace(each, b"")
         found.extend(f"{name}, line {each.line}: {each.kind}" for each in detect(content))

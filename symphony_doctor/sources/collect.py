@@ -158,7 +158,15 @@ async def collect(
     signers = await find_signers(files, systems, Deadline.after(seconds)) if request.uses_seeds else Signers()
     pacer = Pacer(is_gentle=request.is_gentle)
     reading = Reading(
-        read_token, read_config, fingerprint, request.record, request.control, pacer, request.session, request.earlier
+        read_token,
+        read_config,
+        fingerprint,
+        request.record,
+        request.control,
+        pacer,
+        request.session,
+        request.earlier,
+        request.profiles,
     )
     if (outline := request.outline) is not None:
         request = replace(request, outline=lambda seen: outline([*balancers, *seen]))
@@ -170,7 +178,7 @@ async def collect(
         outside = address_map_of(((each.place, each.container) for each in nodes), hosts.addresses)
         seen = await query_network(request, files, outside, reading, signers)
     is_unlisted = store_state.is_unlisted(seen)
-    if is_unlisted or store_state.is_needed(files, seen):
+    if is_unlisted or request.reads_meta_log or store_state.is_needed(files, seen):
         files = await _with_states(files, systems, request, read_config if is_unlisted else None, seen)
     every = [*await with_stored_copies(request, files, seen, hosts, mask), *rest, *seen]
     return with_trust(every, request.tls.authority)

@@ -9,6 +9,7 @@ from msgspec import Struct, field
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.sources.nats.profiles import Profiles
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import Record, Sample
@@ -32,6 +33,7 @@ class Reading(Struct, frozen=True):
     pacer: Pacer = field(default_factory=Pacer)
     session: Session | None = None
     earlier: Sample | None = None
+    profiles: Profiles | None = None
 
     def earlier_streams(self, server_id: str) -> tuple[StreamState, ...]:
         """Return the streams that a server reported in the earlier sample."""

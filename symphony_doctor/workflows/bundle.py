@@ -28,6 +28,7 @@ from symphony_doctor.bundles.manifest import (
     SNAPSHOT,
     Manifest,
     Omitted,
+    is_safe_name,
     to_json,
 )
 from symphony_doctor.bundles.mask_report import mask_report
@@ -54,6 +55,7 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
 from symphony_doctor.sources.files.reading import read_text
 from symphony_doctor.sources.logs.parts import tail_of
+from symphony_doctor.sources.nats.profiles import Profiles
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Snapshot
@@ -73,7 +75,7 @@ def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> tuple[
     published = replace(judging, mutes=())
     report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=published)
     report, _ = known.clean_value(report)
-    return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=1)
+    return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=2)
 
 
 def _report_file(name: str, format_: str, report: Report, verbosity: int = 0) -> BundleFile:
@@ -211,6 +213,7 @@ class BundleOptions(Struct, frozen=True):
     left_out: frozenset[str] = frozenset()
     since: float | None = None
     anonymize: bool = False
+    profiles: bool = False
 
 
 class WrittenBundle(Struct, frozen=True):
@@ -231,12 +234,15 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     A secret that is still in a file is masked there; a file in which that cannot be is left out.
     """
     logs = dict[Log, LogFiles]()
+    # the labels in a profile name accounts and streams, in a form that gets no pseudonyms
+    profiles = None if options.anonymize else Profiles(options.profiles)
     async with node_hosts(request.directories, request.environment) as hosts:
         key = bundle_key(await configurations(request, hosts))
         known = remember(Secrets(key))
         answers = Answers(known.fingerprint)
         register(request, known)
-        snapshot = await gather(_with(request, options, answers, logs), known, hosts, before_retry=answers.clear)
+        asking = replace(_with(request, options, answers, logs), profiles=profiles)
+        snapshot = await gather(asking, known, hosts, before_retry=answers.clear)
     host = socket.gethostname()
     names: Pseudonyms | None = None
     if options.anonymize:
@@ -250,6 +256,7 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     report, as_json, as_text = render_reports(shown, request.judging, known)
     # before the reports are searched: logs can contain secrets that were unknown so far
     texts = [*readable_texts(cluster, answers, logs, options.since, known, shown, names)]
+    texts += _profile_files(profiles, cluster)
     needed, omitted_snapshot = clean([BundleFile(SNAPSHOT, to_json(Snapshot, published))], known)
     texts, omitted_texts = clean(texts, known)
     findings, omitted_findings = clean([as_json], known)
@@ -273,8 +280,40 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     path = output if output is not None else Path(file_name(show(host), snapshot.observed_at))
     written = write_bundle(path, manifest, files, known)
     mapped = write_names(path, names.mapping, os.environ) if names is not None else None
-    lacking = (*lacking_lines(coverage(cluster), cluster.unseen), *_not_collected(cluster, request))
+    lacking = (
+        *lacking_lines(coverage(cluster), cluster.unseen),
+        *_not_collected(cluster, request),
+        *_missing_profiles(profiles, cluster),
+    )
     return WrittenBundle(path, written, mapped, tuple(map(known.redact, lacking)))
+
+
+def _profile_files(profiles: Profiles | None, cluster: Cluster) -> Iterator[BundleFile]:
+    folders = _folders_by_server(cluster)
+    for (server_id, name), found in sorted(profiles.found.items()) if profiles else ():
+        if isinstance(found, Seen) and is_safe_name(path := f"profiles/{folders.get(server_id, server_id)}/{name}"):
+            yield BundleFile(path, found.value, f"PROFILEZ of {server_id[:8]}")
+
+
+def _missing_profiles(profiles: Profiles | None, cluster: Cluster) -> Iterator[str]:
+    if profiles is None:
+        return
+    folders = _folders_by_server(cluster)
+    for (server_id, name), found in sorted(profiles.found.items()):
+        if isinstance(found, Missing):
+            yield f"Missing: {name} of {folders.get(server_id, server_id)}: {found.why}"
+    asked = {folders.get(server_id) for server_id, _ in profiles.found}
+    if profiles.is_asked and (left := [name for name, folder in node_folders(cluster).items() if folder not in asked]):
+        yield f"Missing: the profiles of {listing(left)}, which only a running server gives to the system account"
+
+
+def _folders_by_server(cluster: Cluster) -> dict[str, str]:
+    """Return the folder of each server by its id. A stalled one has only greeted."""
+    folders = node_folders(cluster)
+    greeted = {
+        each.greeting.value.server_id: folders[each.name] for each in cluster.nodes if isinstance(each.greeting, Seen)
+    }
+    return greeted | server_folders(cluster, folders)
 
 
 def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:

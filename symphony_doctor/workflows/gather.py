@@ -146,7 +146,7 @@ async def _earlier(
     """
     first = None
     # logs and load balancers say the same some seconds later
-    again = replace(request, logs=(), load_balancers=(), record=None, keep_log=None, walks_paths=False)
+    again = replace(request, logs=(), load_balancers=(), record=None, keep_log=None, profiles=None, walks_paths=False)
     for _ in range(request.samples - 1 if request.network else 0):
         at = time.time()
         seen = await collect(

@@ -13,7 +13,7 @@ from symphony_doctor.cli.baseline import read_report
 from symphony_doctor.cli.inventory import load_inventory, login_options_from, read_targets
 from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.formats import backup_manifest, symphony_config
+from symphony_doctor.formats import backup_manifest, pprof, symphony_config
 from symphony_doctor.formats.logs.digest import LogDigest
 from symphony_doctor.formats.logs.journal import journal_lines
 from symphony_doctor.formats.logs.lines import Clock
@@ -214,6 +214,7 @@ READERS: Final = {
     "context": Reader(_context, (InputError,), _contexts),
     "log": Reader(_log, (), _sound("log")),
     "journald": Reader(journal_lines, (), lambda: (b'{"__REALTIME_TIMESTAMP":"1","MESSAGE":[65],"_PID":"7"}\n' * 2,)),
+    "pprof": Reader(pprof.texts_of, (), lambda: (b"\x0a\x04\x08\x01\x10\x02\x32\x00\x32\x03cpu\x48\x96\x01",)),
     "nginx": Reader(_load_balancer, (), _below("proxies", "nginx")),
     "haproxy": Reader(_load_balancer, (), _below("proxies", "haproxy")),
     "caddy": Reader(_load_balancer, (), _below("proxies", "caddy")),

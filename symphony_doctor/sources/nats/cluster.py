@@ -128,6 +128,9 @@ class _Inquiry:
             pack = ResolverPack(why or Missing.of(Reason.NOT_GIVEN, detail="server that responds"))
         else:
             pack = await do("resolvers", "reading account JWTs", seconds, partial(_one, self._pack), ResolverPack)
+        if (profiles := self._reading.profiles) is not None:
+            fetching = partial(profiles.fetch, self._connections, self._asked, self._seconds)
+            await do("servers", "taking profiles", 0.0, fetching, lambda _: None)
         is_restricted = bool(self._connections) and not any(each.permits(_LIST) for each in self._connections)
         silent = INTERRUPTED if self._reading.control.is_over else _NOT_ALLOWED if is_restricted else _SILENT
         reached = [each if each.answers is None else self._completed(each) for each in reached]
