@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import shutil
+import sys
+
 import click
+from msgspec.structs import replace
 
 from symphony_doctor.cli.request import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
@@ -14,6 +18,8 @@ from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
 UNPROVEN = 3
+_PIPE_WIDTH = 10_000
+"""A pipe gets all columns, and one line for each stream."""
 
 
 @click.command("streams")
@@ -38,7 +44,7 @@ def command(request: Request, accounts: tuple[str, ...], names: tuple[str, ...],
       symphony-doctor streams --node /opt/symphony --creds system.creds
       symphony-doctor streams --server nats://node1:4222 --creds system.creds --faulty
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.engine.placements import placements_of
+    from symphony_doctor.engine.placements import placements_of, with_assigned_streams
     from symphony_doctor.reports.stream_list import (
         Filter,
         list_streams,
@@ -48,11 +54,14 @@ def command(request: Request, accounts: tuple[str, ...], names: tuple[str, ...],
     )
 
     known = new_secrets()
-    cluster = run_interruptible(observe(request, known))
+    cluster = with_assigned_streams(run_interruptible(observe(replace(request, reads_meta_log=True), known)))
+    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else _PIPE_WIDTH
     missing = tuple(unknown_stream_lines(cluster))
     with checking_notice(cluster):
         rows = stream_rows(cluster, placements_of(cluster), Filter(accounts, names, faulty))
-        document = streams_json(cluster, rows) if as_json else list_streams(cluster, rows, problems=missing)
+        document = (
+            streams_json(cluster, rows) if as_json else list_streams(cluster, rows, problems=missing, width=width)
+        )
     write_clean(document, known, form=Form.QUOTED if as_json else Form.PLAIN)
     for line in missing if as_json else ():
         click.echo(line, err=True)

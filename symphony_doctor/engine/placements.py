@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
 from typing import Final
+
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import Replica, Stream, StreamState, reported_accounts, unlisted_accounts
+from symphony_doctor.model.jetstream import (
+    Replica,
+    Stream,
+    StreamConfig,
+    StreamState,
+    reported_accounts,
+    unlisted_accounts,
+)
 from symphony_doctor.model.overview import Copy, CopyState, Placement
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.safety.prediction import Prediction
 
 _SILENT: Final = 10.0
 """Seconds after which a leader counts a replica as not heard (raft.go: lost quorum interval)."""
@@ -28,6 +39,32 @@ def placements_of(cluster: Cluster) -> tuple[Placement, ...]:
     places = _Places(cluster)
     every = (places.placement(stream) for stream in cluster.streams)
     return tuple(sorted(every, key=lambda each: (not each.is_faulty, each.stream, each.account)))
+
+
+def with_assigned_streams(cluster: Cluster) -> Cluster:
+    """Add the streams that only the meta group knows, because all their nodes are down. Their settings are unknown."""
+    down = {peer_id(node.peer_name): node.name for node in cluster.nodes if node.is_down}
+    assignments = (Prediction(cluster).assignments or {}) if down else {}
+    unseen = (
+        each
+        for each in assignments.values()
+        if each.peers and down.keys() >= set(each.peers) and cluster.stream(each.account, each.stream) is None
+    )
+    added = [
+        Stream(
+            account=each.account,
+            account_name=account.name if (account := cluster.account(each.account)) else "",
+            config=StreamConfig(each.stream, each.storage, each.replicas, None, (), ()),
+            state=None,
+            by_leader=False,
+            leaders=(),
+            listed_by=frozenset(),
+            directories=frozenset(),
+            assigned=frozenset(down[peer] for peer in each.peers),
+        )
+        for each in unseen
+    ]
+    return replace(cluster, streams=tuple(sorted((*cluster.streams, *added), key=attrgetter("account", "name"))))
 
 
 class _Places:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
+from textwrap import wrap
 from typing import Any, Final
 
 from msgspec import Struct
@@ -66,10 +67,10 @@ def _is_chosen(row: StreamRow, chosen: Filter) -> bool:
     )
 
 
-def list_streams(cluster: Cluster, rows: tuple[StreamRow, ...], *, problems: Iterable[str] = ()) -> str:
+def list_streams(
+    cluster: Cluster, rows: tuple[StreamRow, ...], *, problems: Iterable[str] = (), width: int = 80
+) -> str:
     """Return the streams as a table for each account; ``problems`` are said below: what could not be looked at."""
-    from tabulate import tabulate  # noqa: PLC0415 - it is imported only where a table is drawn
-
     nodes = [node.name for node in cluster.nodes]
     by_account: dict[str, list[StreamRow]] = {}
     for row in rows:
@@ -78,31 +79,64 @@ def list_streams(cluster: Cluster, rows: tuple[StreamRow, ...], *, problems: Ite
     for account, streams in by_account.items():
         name = streams[0].stream.account_name
         lines.append(one_line(f"{name} ({shorten(account)})" if name else account))
-        headers = ["", "stream", "replicas", "leader", "others", "messages", "size", "consumers", "on disk"]
-        table = tabulate(
-            [_cells(row, nodes) for row in streams], headers, tablefmt="simple", disable_numparse=True,
-            colalign=("left", "left", "left", "left", "left", "right", "right", "right", "left"),
-        )  # fmt: skip
-        lines += [*(line.rstrip() for line in table.split("\n")), ""]
+        lines += [*_table(streams, nodes, width), ""]
     faulty = sum(row.is_faulty for row in rows)
     lines.append(f"{plural(len(rows), 'stream')}, {faulty} with a problem (!)" if rows else "no streams")
-    lines += map(one_line, problems)
+    lines += (
+        line
+        for each in problems
+        for line in wrap(one_line(each), width, break_long_words=False, break_on_hyphens=False)
+    )
     return ascii_only("\n".join(lines)) + "\n"
+
+
+_COLUMNS: Final = {
+    "": "left", "stream": "left", "replicas": "left", "leader": "left", "others": "left", "faulty": "left",
+    "messages": "right", "size": "right", "consumers": "right", "on disk": "left",
+}  # fmt: skip
+
+_DISPENSABLE: Final = ("on disk", "others", "consumers", "size", "messages")
+"""The columns that give way in a narrow terminal, in this order. ``faulty`` then takes the place of ``others``."""
+
+
+def _table(rows: list[StreamRow], nodes: list[str], width: int) -> list[str]:
+    """Return a table with as many columns as fit."""
+    from tabulate import tabulate  # noqa: PLC0415 - it is imported only where a table is drawn
+
+    cells = [dict(zip(_COLUMNS, map(ascii_only, _cells(row, nodes)), strict=True)) for row in rows]
+    # tabulate adds two columns to each header, and two between columns
+    widths = {name: max(len(name) + 2, *(len(each[name]) for each in cells)) + 2 for name in _COLUMNS}
+    hidden = {"faulty"}
+    for name in _DISPENSABLE:
+        if sum(size for each, size in widths.items() if each not in hidden) - 2 > width:
+            hidden.add(name)
+            hidden -= {"faulty"} if name == "others" and any(each["faulty"] for each in cells) else set()
+    names = [name for name in _COLUMNS if name not in hidden]
+    shown = [[each[name] for name in names] for each in cells]
+    table = tabulate(
+        shown, names, tablefmt="simple", disable_numparse=True, colalign=[_COLUMNS[name] for name in names]
+    )
+    return [line.rstrip() for line in table.split("\n")]
 
 
 def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
     state, placement = row.stream.state, row.placement
-    replicas = placement.num_replicas - placement.unplaced
+    lost = sum(copy.state in {CopyState.OFFLINE, CopyState.ABSENT} for copy in placement.copies) + len(
+        placement.elsewhere
+    )
+    replicas = max(0, placement.num_replicas - placement.unplaced - lost)
     had = f"{replicas} of {row.wanted}" if row.wanted is not None else f"{replicas}, memory"
     copies = dict(zip(nodes, placement.copies, strict=True))
     leader = ", ".join(row.stream.leaders)
     others = [_other(name, copy) for name, copy in copies.items() if copy.state not in _SILENT]
-    others += [f"{name} (not a node)" for name in placement.elsewhere]
+    strangers = [f"{name} (not a node)" for name in placement.elsewhere]
+    faulty = [_other(name, copy) for name, copy in copies.items() if copy.state in FAULTY]
     directories = sorted(row.stream.directories)
     on_disk = "all" if directories and len(directories) == len(nodes) else ", ".join(directories)
     return [
         "!" if row.is_faulty else "",
-        *map(one_line, (row.stream.name, had, leader or _no_leader(placement), ", ".join(others))),
+        *map(one_line, (row.stream.name, had, leader or _no_leader(placement))),
+        *(one_line(", ".join((*each, *strangers))) for each in (others, faulty)),
         f"{state.messages:,}" if state is not None else "",
         size_words(state.stored_bytes, is_short=True) if state is not None else "",
         f"{state.consumers:,}" if state is not None and state.consumers else "",

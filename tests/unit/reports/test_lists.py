@@ -14,6 +14,7 @@ from symphony_doctor.engine.placements import placements_of
 from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.server import Running
 from symphony_doctor.reports.comparison import compare, comparison_json, list_comparison
 from symphony_doctor.reports.config_diff import (
     config_differences,
@@ -61,7 +62,17 @@ def test_every_stream_is_listed_once_under_its_account() -> None:
 
 def test_a_stream_with_too_few_replicas_is_marked() -> None:
     (line,) = [each for each in listed(with_one_replica(healthy())).splitlines() if "KV_alone" in each]
-    assert line.split()[:6] == ["!", "KV_alone", "1", "of", "3", "node1"]
+    # its directory is missing, so its only replica does not count
+    assert line.split() == ["!", "KV_alone", "0", "of", "3", "node1", "node1", "(ABSENT)", *line.split()[8:]]
+
+
+@pytest.mark.parametrize("width", [80, 200])
+def test_an_offline_replica_is_named_and_not_counted_at_any_width(width: int) -> None:
+    cluster = changed(healthy(), "node3", running=Seen(Running(up=False, how="refuses connections"), "node3:4222"))
+    rows = stream_rows(cluster, placements_of(cluster), Filter(names=("KV_symphony_role_assignments",), faulty=True))
+    lines = list_streams(cluster, rows, width=width).splitlines()
+    assert max(map(len, lines)) <= width
+    assert any("2 of 3" in line and "node3 (OFFLINE)" in line for line in lines), lines
 
 
 @pytest.mark.parametrize(
