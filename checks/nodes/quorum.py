@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    SYSTEM_BUCKETS,
     Because,
     Cluster,
     EvidenceEntry,
@@ -17,6 +18,7 @@ from symphony_doctor.api import (
     Same,
     Seen,
     Severity,
+    StreamKey,
     Subject,
     check,
     known,
@@ -191,6 +193,21 @@ def _state(cluster: Cluster, down: tuple[str, ...]) -> str:
     return f"{listing(down)} {verb(len(down), 'is', 'are')} {state}"
 
 
+def _unavailable(cluster: Cluster, keys: tuple[StreamKey, ...]) -> str:
+    """Name streams with their accounts. Users' mirrors have the names of the system buckets, so they are counted."""
+    assigned = Prediction(cluster).assignments or {}
+    mirrors = {each for each in keys if each in assigned and assigned[each].is_mirror and each.name in SYSTEM_BUCKETS}
+    names = [
+        f"{each.name} of account {account.name}"
+        if (account := cluster.account(each.account)) and account.name
+        else each.name
+        for each in keys
+        if each not in mirrors
+    ]
+    counted = f"{plural(len(mirrors), 'mirror')} of system buckets in users' accounts" if mirrors else ""
+    return "; ".join(filter(None, (listing(names, most=4) if names else "", counted)))
+
+
 def _finding(
     cluster: Cluster,
     values: dict[str, Seen[Running]],
@@ -214,7 +231,7 @@ def _finding(
     if quorum.votes(quorum.members - {*down}) >= quorum.needed and (
         lacking := Prediction(cluster).unavailable_without(down)
     ):
-        streams = listing(dict.fromkeys(each.name for each in lacking), most=5)
+        streams = _unavailable(cluster, lacking)
         words.insert(0, f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
     words += (
         f"{node.name} is loading {list_loading(node.loading)}."

@@ -60,7 +60,9 @@ def test_up_break_down(tmp_path: Path) -> None:
         found = doctor(*arguments, "--format", "json")
         assert (found.status, found.findings("QU002")[0]["nodes"]) == (1, ["node3"])
         # the mirrors of users have one replica each
-        assert "Unavailable until node3 is up: KV_symphony_" in found.findings("QU002")[0]["detail"]
+        assert " of system buckets in users' accounts." in found.findings("QU002")[0]["detail"]
+        listed = doctor("streams", "--node", root / "node1", "--creds", root / "credentials" / "system.creds")
+        assert any("0, memory" in line and "node3 (OFFLINE)" in line for line in listed.out.splitlines()), listed.out
         again = doctor("lab", "up", "--dir", root)
         assert (again.status, "a new or empty directory" in again.err) == (2, True)
     finally:

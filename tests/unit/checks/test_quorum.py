@@ -88,7 +88,7 @@ def test_qu002_fault_names_the_streams_that_need_the_nodes() -> None:
         store = replace(node.store.get(), meta=Seen(meta_store(on), "_meta_"))
         cluster = changed(cluster, node.name, store=Seen(store, "storage"))
     found = only("QU002", down(cluster, "node1", "node2"))
-    assert "Unavailable until node1 and node2 are up: ALONE and PAIR." in found.detail
+    assert "Unavailable until node1 and node2 are up: ALONE of account alice and PAIR of account alice." in found.detail
     # without a quorum no stream takes anything
     assert "Unavailable" not in only("QU001", down(cluster, "node1", "node2", "node3")).detail
 
