@@ -20,28 +20,41 @@ from symphony_doctor.errors import DoctorError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-COMMANDS = {
-    "run": "Diagnose a cluster.",
-    "verify": "Check the stored messages, and compare them between replicas.",
-    "probe": "Log in, send messages and use a temporary bucket through each node.",
-    "fix": "Repair a cluster; view or undo repairs.",
-    "credentials": "Write credentials of the system account to a file.",
-    "join": "Turn one instance into a cluster, or add nodes, without data loss.",
-    "backup": "Back up a running cluster, check a backup, or restore it.",
-    "ok-to-stop": "Check whether nodes can be stopped now.",
-    "remove-node": "Remove a node from the cluster without data loss.",
-    "restart": "Restart nodes one at a time, for example for an upgrade.",
-    "bundle": "Collect evidence for support; list or check a bundle.",
-    "streams": "List all streams with their replicas and leaders.",
-    "diff": "Compare the configuration files of the nodes.",
-    "compare": "Compare two reports.",
-    "self-test": "Show which checks can run with the current access.",
-    "init": "Find nodes and write an inventory.",
-    "checks": "List or explain checks, or create a new one.",
-    "demo": "Start a cluster on this machine, break it and repair it.",
-    "completion": "Print shell completion for bash, zsh or fish.",
-    "lab": "Manage a test cluster on this machine.",
+GROUPS = {
+    "Diagnose": {
+        "run": "Diagnose a cluster.",
+        "timeline": "Show what happened: stops, crashes, outages and repairs.",
+        "verify": "Check the stored messages, and compare the replicas.",
+        "probe": "Act as a client through each node, with a temporary bucket.",
+        "streams": "List all streams with their replicas and leaders.",
+        "diff": "Compare the configuration files of the nodes.",
+        "self-test": "Show which checks can run with the current access.",
+    },
+    "Repair": {
+        "fix": "Repair a cluster; view or undo repairs.",
+        "credentials": "Write credentials of the system account to a file.",
+    },
+    "Maintain": {
+        "ok-to-stop": "Check whether nodes can be stopped now.",
+        "restart": "Restart nodes one at a time, for example for an upgrade.",
+        "join": "Turn one instance into a cluster, or add nodes.",
+        "remove-node": "Remove a node from the cluster without data loss.",
+        "backup": "Back up a running cluster, check a backup, or restore it.",
+    },
+    "Support": {
+        "bundle": "Collect evidence for support; list or check a bundle.",
+        "compare": "Compare two reports.",
+        "init": "Find nodes and write an inventory.",
+        "completion": "Print shell completion for bash, zsh or fish.",
+    },
+    "Develop": {
+        "checks": "List or explain checks, or create a new one.",
+        "lab": "Manage a test cluster on this machine.",
+        "demo": "Start a cluster on this machine, break it and repair it.",
+    },
 }
+
+COMMANDS = {name: text for group in GROUPS.values() for name, text in group.items()}
 
 _SUBCOMMANDS = {
     "explain": "checks explain",
@@ -133,8 +146,10 @@ class _Commands(click.Group):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        with formatter.section("Commands"):
-            formatter.write_dl(list(COMMANDS.items()))
+        width = max(map(len, COMMANDS))
+        for title, group in GROUPS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), text) for name, text in group.items()])
 
 
 @click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]}, invoke_without_command=True)
@@ -152,7 +167,7 @@ class _Commands(click.Group):
     is_flag=True,
     envvar="SYMPHONY_DOCTOR_DEBUG",
     show_envvar=True,
-    help="Show the traceback of an error. Secrets are masked.",
+    help="Show the traceback of an error, and with -v the time of each check. Secrets are masked.",
 )
 @click.pass_context
 def cli(context: click.Context, *, debug: bool) -> None:

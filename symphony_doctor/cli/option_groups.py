@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from typing import Final
 
 import click
@@ -15,26 +16,25 @@ GROUPS: Final = {
         *("creds", "nkey", "context", "no_seeds", "tlsca", "tlscert", "tlskey"),
         *("offline", "timeout", "gentle", "rate"),
     ),
-    "Report": ("format_", "json", "output", "verbose", "quiet", "no_color", "fail_on", "baseline"),
+    "Period": ("since", "until"),
+    "Report": ("format_", "json", "is_json", "output", "verbose", "quiet", "no_color", "fail_on", "baseline"),
     "Checks": ("selected", "ignored", "checks_directories", "samples", "interval"),
-    "Waiting and watching": ("wait", "watch", "every"),
+    "Waiting and watching": ("wait", "watch", "every", "capture", "keep"),
     "Repair": ("fix", "dry_run", "yes", "yes_destructive", "journal", "repair_creds", "lost", "restart", "services"),
 }
 """The names of the options' parameters, in the order of the help."""
 
 
-class GroupedCommand(click.Command):
-    """A command whose help has its options in groups."""
+def hide_options(command: click.Command, *names: str) -> None:
+    """Leave options out of the help of a command in which they mean nothing. It still accepts them."""
+    for at, parameter in enumerate(command.params):
+        if parameter.name in names and isinstance(parameter, click.Option):
+            # other commands share it
+            command.params[at] = hidden = copy(parameter)
+            hidden.hidden = True
 
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the arguments; raise ``UsageError`` with the option that a directory needs, where it has none."""
-        ctx.allow_extra_args = True
-        rest = super().parse_args(ctx, args)
-        if ctx.args:
-            hint = f"Use --node {ctx.args[0]} for the Symphony directory of a node"
-            raise click.UsageError(f"Unexpected argument {ctx.args[0]!r}. {hint}", ctx)
-        return rest
 
+class _GroupedHelp(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the groups that the command has options of, then the other options."""
         left = {id(each): each for each in self.get_params(ctx)}
@@ -49,3 +49,25 @@ class GroupedCommand(click.Command):
         if rest := [record for each in left.values() if (record := each.get_help_record(ctx)) is not None]:
             with formatter.section("Other options"):
                 formatter.write_dl(rest)
+
+
+class GroupedGroup(_GroupedHelp, click.Group):
+    """A command with subcommands whose help has its options in groups."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the groups of options, then the subcommands."""
+        super().format_options(ctx, formatter)
+        self.format_commands(ctx, formatter)
+
+
+class GroupedCommand(_GroupedHelp):
+    """A command whose help has its options in groups."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the arguments; raise ``UsageError`` with the option that a directory needs, where it has none."""
+        ctx.allow_extra_args = True
+        rest = super().parse_args(ctx, args)
+        if ctx.args:
+            hint = f"Use --node {ctx.args[0]} for the Symphony directory of a node"
+            raise click.UsageError(f"Unexpected argument {ctx.args[0]!r}. {hint}", ctx)
+        return rest

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from symphony_doctor.cli.option_groups import GroupedGroup, hide_options
 from symphony_doctor.cli.repair_options import read_repair_options
 from symphony_doctor.cli.request import EVIDENCE, request_of
 from symphony_doctor.cli.user_path import UserPath
@@ -51,7 +52,7 @@ def _fix(ctx: click.Context, /, saved: Path | None, **options: Any) -> int | Non
     return int(status)
 
 
-command = click.Group(
+command = GroupedGroup(
     "fix",
     callback=click.pass_context(_fix),
     help=_fix.__doc__,
@@ -73,6 +74,7 @@ command = click.Group(
         RATE,
     ],
 )
+hide_options(command, "bundles", "watch", "every", "capture", "keep")
 
 
 @command.command("log")

@@ -8,7 +8,7 @@ from functools import partial
 import click
 
 from symphony_doctor.cli.completion import complete_nodes
-from symphony_doctor.cli.option_groups import GroupedCommand
+from symphony_doctor.cli.option_groups import GroupedCommand, hide_options
 from symphony_doctor.cli.request import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
@@ -59,3 +59,6 @@ def command(request: Request, names: tuple[str, ...], *, is_json: bool) -> int:
     if not found.is_safe:
         return NO
     return UNKNOWN if found.unknown else 0
+
+
+hide_options(command, "urls", "load_balancers", "samples", "interval")

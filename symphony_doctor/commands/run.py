@@ -8,7 +8,7 @@ import shutil
 import sys
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any, Never, TypeVar
@@ -26,6 +26,7 @@ from symphony_doctor.cli.request import evidence_options
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.checks import CHECKS_DIR
 from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.invocation import is_debugging
 from symphony_doctor.console.output import check_writable, is_colored, is_screen, write_clean
 from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.errors import UsageError
@@ -33,6 +34,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS
+from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.changes import change_lines
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
@@ -44,7 +46,8 @@ from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, wr
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_MOST_CHANGES = 12
+_MOST_CHANGES = 6
+_KEPT = 10
 _USUAL_PAUSE = 5.0
 _LONGEST_PAUSE = 60.0
 _SHARE = 0.01
@@ -63,7 +66,17 @@ def watch_options(function: F) -> F:
         metavar="S",
         help="With --watch: time between two diagnoses.  [default: 5s; up to 60s while a large cluster is healthy]",
     )
-    return click.option("--watch", is_flag=True, help="Repeat the diagnosis until Ctrl-C.")(every(function))
+    capture = click.option(
+        "--capture",
+        metavar="DIR",
+        type=UserPath(file_okay=False),
+        help="With --watch: write a bundle to DIR whenever a root cause appears.",
+    )
+    keep = click.option(
+        "--keep", type=click.IntRange(1), metavar="N", help=f"With --capture: keep the newest N.  [default: {_KEPT}]"
+    )
+    watch = click.option("--watch", is_flag=True, help="Repeat the diagnosis until Ctrl-C.")
+    return watch(every(capture(keep(function))))
 
 
 def check(*, others: dict[str, bool]) -> None:
@@ -81,11 +94,12 @@ async def keep_watching(
     every: float | None,
     color: bool,
     save: Callable[[Report], None] | None = None,
+    capture: Callable[[Report], Awaitable[str]] | None = None,
 ) -> Never:
     """Look every so many seconds until interrupted. A terminal is redrawn; elsewhere each change is a line.
 
     ``run_checks`` is given the request and the hosts of the nodes. Connections, and what rarely changes, last for all
-    looks. ``save`` writes each report to a file instead.
+    looks. ``save`` writes each report to a file instead. ``capture`` gets each report, and returns a line to show.
     """
     color = is_colored(color=color)
     before: Report | None = None
@@ -95,22 +109,42 @@ async def keep_watching(
             began, used = time.monotonic(), _processor_seconds()
             report = await run_checks(replace(request, session=session), hosts=hosts)
             await session.tidy()
-            lines = list(change_lines(before, report))
+            shown = summarise(report)
+            lines = list(change_lines(before, shown))
             changes.extend(lines if before is not None else ())
             if save is not None:
                 save(report)
-            elif is_screen(sys.stdout):
-                size = shutil.get_terminal_size()
-                page = FORMATS["terminal"](summarise(report), width=size.columns, color=color, terminal=True)
-                noted = "".join(f"{line}\n" for line in ("", *changes)) if changes else ""
-                write_clean(_CLEARED + page + noted, known)
-            elif lines:
-                write_clean("".join(f"{line}\n" for line in lines), known)
-            sys.stdout.flush()
-            before = report
+            else:
+                _show(shown, lines, changes, known, color=color)
+            if capture is not None and (words := await capture(report)):
+                changes.append(line := f"{time.strftime('%H:%M:%S', time.gmtime())} {one_line(words)}")
+                _show(shown, [line], changes, known, color=color)
+            before = shown
             pause = every or watch_pause(_processor_seconds() - used, is_healthy=report.is_healthy)
             await asyncio.sleep(max(0.1, pause - (time.monotonic() - began)))
             await hosts.reconnect()
+
+
+def _show(report: Report, lines: list[str], changes: Iterable[str], known: Secrets, *, color: bool) -> None:
+    """Redraw a terminal, with the latest ``changes`` above the verdict; elsewhere print the new ``lines``."""
+    if is_screen(sys.stdout):
+        from symphony_doctor.reports.text.screen import to_screen
+
+        page = to_screen(report, width=shutil.get_terminal_size().columns, color=color, changes=tuple(changes))
+        write_clean(_CLEARED + page, known)
+    elif lines:
+        write_clean("".join(f"{line}\n" for line in lines), known)
+    sys.stdout.flush()
+
+
+def _capturing(
+    directory: Path | None, keep: int, request: Request, known: Secrets
+) -> Callable[[Report], Awaitable[str]] | None:
+    if directory is None:
+        return None
+    from symphony_doctor.workflows.capture import Capturer
+
+    return Capturer(directory, keep, request, known).consider
 
 
 def watch_pause(used: float, *, is_healthy: bool) -> float:
@@ -179,6 +213,8 @@ def command(
     wait: float | None,
     watch: bool,
     every: float | None,
+    capture: Path | None,
+    keep: int | None,
     no_color: bool,
     verbose: int,
     quiet: bool,
@@ -203,6 +239,9 @@ def command(
     unused = {"--dry-run": repairs["dry_run"], "--yes": repairs["yes"], "--restart": repairs["restart"]}
     if not fix and any(unused.values()):
         raise UsageError(f"{next(name for name, is_given in unused.items() if is_given)} works only with --fix")
+    if (capture is not None and not watch) or (keep is not None and capture is None):
+        raise UsageError("--keep works only with --capture" if capture is None else "--capture works only with --watch")
+    verbosity = -1 if quiet else verbose + bool(verbose and is_debugging())
     if watch:
         if format_ != "terminal" and output is None:
             raise UsageError("--watch with --format also needs --output FILE, which is replaced after each diagnosis")
@@ -230,11 +269,11 @@ def command(
             diagnose_and_repair(setting, repair_options, checks, problems, wait or 0.0, tell, is_shown=is_shown)
         )
     elif watch:
-        verbosity = -1 if quiet else verbose
         save = partial(write, known=known, format_=format_, output=output, verbosity=verbosity) if output else None
-        run_interruptible(keep_watching(run_checks, request, known, every=every, color=not no_color, save=save))
+        watching = partial(keep_watching, run_checks, request, known, every=every, color=not no_color, save=save)
+        run_interruptible(watching(capture=_capturing(capture, keep or _KEPT, request, known)))
     else:
         report = run_interruptible(run_checks(request, wait=wait or 0.0, stoppable=True))
     report = narrow(report, baseline)
-    write(report, known, format_=format_, output=output, color=not no_color, verbosity=-1 if quiet else verbose)
+    write(report, known, format_=format_, output=output, color=not no_color, verbosity=verbosity)
     return exit_status(report, Severity[fail_on.upper()], format_, has_failed_repair=has_failed)

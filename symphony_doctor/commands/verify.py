@@ -17,6 +17,7 @@ _CHECKS: Final = ("JS025", "JS026")
 _FIXED: Final = {
     "selected": _CHECKS, "ignored": (), "checks_directories": (), "bundles": (), "load_balancers": (), "logs": (),
     "samples": 1, "interval": 5.0, "wait": None, "watch": False, "every": None, "lost": (),
+    "capture": None, "keep": None,
 }  # fmt: skip
 """The options of `run` that `verify` does not have, with their values."""
 

@@ -18,6 +18,13 @@ class Invocation:
         self.registries: list[Secrets] = []
 
 
+def is_debugging() -> bool:
+    """Tell whether this call has ``--debug``."""
+    context = click.get_current_context(silent=True)
+    invocation = context.find_object(Invocation) if context is not None else None
+    return invocation is not None and invocation.debug
+
+
 def remember(known: Secrets) -> Secrets:
     """Let the crash log of this call mask the secrets of a registry; return the registry."""
     context = click.get_current_context(silent=True)

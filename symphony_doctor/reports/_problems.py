@@ -135,7 +135,7 @@ def related_words(explained: Iterable[ReportedFinding]) -> str:
     for item in sorted(explained, key=lambda item: -item.severity):
         by_code.setdefault(item.code, []).append(item)
     parts = [
-        one_line(items[0].finding.title).partition(": ")[0] + (f" (and {len(items) - 1} more)" if items[1:] else "")
+        one_line(items[0].finding.title).partition(": ")[0] + (f" ({len(items) - 1} more like it)" if items[1:] else "")
         for items in by_code.values()
     ]
     left = sum(map(len, islice(by_code.values(), _MOST_RELATED, None)))

@@ -30,6 +30,7 @@ from symphony_doctor.reports._coverage import access_words, counts
 from symphony_doctor.reports._problems import Problem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, one_line, plural
 from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
+from symphony_doctor.reports.episode_words import headline_of, time_of_day, worst_incident
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
 from symphony_doctor.reports.probed import passed_words, probe_lines
 from symphony_doctor.reports.verified import verified_lines
@@ -152,6 +153,16 @@ def verdict(report: Report) -> Verdict:
     return (
         replace(judged, more=f"To see the rest: {shell_line(*report.next_command)}") if report.next_command else judged
     )
+
+
+def earlier_words(report: Report) -> str:
+    """Name the worst incident of the last 24 hours, if the cluster has no problem now."""
+    timeline = report.overview.timeline
+    is_diagnosis = report.overview.probe is None and report.overview.verified is None
+    if timeline is None or not is_diagnosis or any(each.severity > Severity.INFO for each in report.findings):
+        return ""
+    worst = worst_incident(timeline)
+    return f"At {time_of_day(worst.at)[:5]} {headline_of(worst)}" if worst is not None else ""
 
 
 def _seen_from(report: Report) -> list[str]:
@@ -434,6 +445,12 @@ def _doubts(report: Report) -> list[str]:
     return doubts
 
 
+def skipped_words(report: Report) -> str:
+    """Say in one sentence, without its full stop, how many checks were skipped and why."""
+    skipped = _needed(report)
+    return _skipped_words(report, skipped) if skipped else "Some evidence is missing"
+
+
 def _skipped_words(report: Report, skipped: tuple[CheckResult, ...]) -> str:
     count = f"{plural(len(skipped), 'check')} skipped"
     down = down_nodes(report)
@@ -446,7 +463,8 @@ def _skipped_words(report: Report, skipped: tuple[CheckResult, ...]) -> str:
     ):
         return counts(skipped, "check")
     if needed and all(is_skipped_for(result, down) for result in needed):
-        return f"{count} because {listing(sorted(down), 3)} {'is' if len(down) == 1 else 'are'} down"
+        verb = "is" if len(down) == 1 else "are"
+        return f"{plural(len(needed), 'check')} skipped because {listing(sorted(down), 3)} {verb} down"
     if access_problems(report) or not any(result.gaps for result in needed):
         return count
     in_part = [result for result in needed if result.passed_on]

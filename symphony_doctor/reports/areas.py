@@ -60,6 +60,8 @@ class Area(Struct, frozen=True):
     text: str
     is_optional: bool = False
     """all of its checks need something that was not given"""
+    is_repetition: bool = False
+    """its text only repeats a finding"""
 
 
 def areas_of(report: Report) -> tuple[Area, ...]:
@@ -132,7 +134,10 @@ def _area(
             if worst > Severity.WARNING and any(found.cause is None for found in findings)
             else State.WARNING
         )
-        return Area(name, state, _finding_text(name, findings, report))
+        is_symptom = name == "Streams" and all(found.cause is not None for found in findings)
+        if is_symptom and (text := _copies_text(report.overview)):
+            return Area(name, state, text)
+        return Area(name, state, _finding_text(name, findings, report), is_repetition=True)
     crashed = [result for result in results if result.status is Status.CRASHED]
     if crashed:
         return Area(name, State.FAILED, f"{plural(len(crashed), 'check')} crashed")
@@ -167,11 +172,9 @@ def _finding_text(name: str, findings: list[ReportedFinding], report: Report) ->
         return f"{listing(sorted(down), 3)} {'is' if len(down) == 1 else 'are'} down{reason}"
     worst = max(found.severity for found in findings)
     roots = [found for found in findings if found.cause is None]
-    if name == "Streams" and not roots and (text := _copies_text(report.overview)):
-        return text
     first = next(found for found in roots or findings if roots or found.severity is worst)
     others = sum(not (first.is_summary and found.cause == first.id) for found in findings) - 1
-    more = f" (and {others} more)" if others else ""
+    more = f". {plural(others, 'other finding')}" if others else ""
     return f"{one_line(first.finding.title)}{more}"
 
 

@@ -85,10 +85,10 @@ def _head(
     if stopped:
         return "Interrupted. Writing a partial report; press Ctrl-C again to cancel it"
     left = max((each.until - now for every in waiting.values() for each in every if each.until), default=0.0)
-    ready = sum(not waiting.get(who) for who in nodes)
+    done = sum(not waiting.get(who) for who in nodes)
     parts = [f"Running for {now - began:.1f} s"]
     if nodes:
-        parts.append(f"{ready} of {plural(len(nodes), 'node')} ready")
+        parts.append(f"{done} of {plural(len(nodes), 'node')} done")
     if left > 0:
         parts.append(f"at most {left:.0f} s left for this step" if left >= 1 else "less than 1 s left for this step")
     return ", ".join(parts)
@@ -96,7 +96,7 @@ def _head(
 
 def _words(waiting: Sequence[Waiting], read: Read | None, now: float) -> str:
     if not waiting:
-        return "ready"
+        return "done"
     # what began last says most: a page of an answer, and not the connection that brings it
     what = one_line(waiting[-1].what)
     if what != "reading files" or read is None:

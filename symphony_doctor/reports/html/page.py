@@ -14,8 +14,9 @@ from markupsafe import Markup
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports._summary import Verdict, footer, heading, made_by, verdict
+from symphony_doctor.reports._summary import Verdict, earlier_words, footer, heading, made_by, skipped_words, verdict
 from symphony_doctor.reports.areas import areas_of
+from symphony_doctor.reports.html.chart import chart_of
 from symphony_doctor.reports.html.findings import findings_of
 from symphony_doctor.reports.html.matrix import matrix_of
 from symphony_doctor.reports.html.timeline import timeline_of
@@ -28,6 +29,8 @@ MARKS: Final = {
     Severity.WARNING: "▲",
     Severity.INFO: "•",
 }
+
+_FOLDED: Final = frozenset({"Skipped", "Incomplete", "Unavailable"})
 
 
 def to_html(report: Report) -> str:
@@ -43,7 +46,11 @@ def to_html(report: Report) -> str:
         verdict=judged,
         verdict_class=_verdict_class(judged),
         verdict_mark=_verdict_mark(judged),
-        doubts=[line for line in lines if line.loud],
+        doubts=[line for line in lines if line.loud and line.label not in _FOLDED],
+        skipped=[line for line in lines if line.loud and line.label in _FOLDED],
+        skipped_words=skipped_words(report),
+        earlier=earlier_words(report),
+        chart=chart_of(report.overview.timeline) if report.overview.timeline is not None else None,
         lines=lines,
         areas=areas_of(report),
         findings=findings_of(report),

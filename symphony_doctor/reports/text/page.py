@@ -7,9 +7,17 @@ from typing import Final, TypeAlias
 
 from rich.cells import cell_len
 
+from symphony_doctor.model.finding import Severity
+
 Span: TypeAlias = tuple[str, str]
 """A text and its style, in the words of rich."""
 
+SEVERITY_STYLES: Final = {
+    Severity.CRITICAL: "bold white on red",
+    Severity.ERROR: "bold red",
+    Severity.WARNING: "bold yellow",
+    Severity.INFO: "bold blue",
+}
 _NARROWEST: Final = 40
 
 
@@ -35,6 +43,15 @@ class Page:
     def height(self) -> int:
         """Return the number of lines so far."""
         return len(self._lines)
+
+    def rows(self, start: int = 0) -> int:
+        """Return the rows that the lines from ``start`` on take in a terminal, which breaks long ones."""
+        lengths = (cell_len("".join(text for text, _ in line).rstrip(" ")) for line in self._lines[start:])
+        return sum(max(1, -(-each // self.width)) for each in lengths)
+
+    def extend(self, other: Page) -> None:
+        """Add the lines of another page."""
+        self._lines += other._lines
 
     def add(self, *spans: Span) -> None:
         """Add one line, however long."""

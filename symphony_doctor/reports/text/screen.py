@@ -18,6 +18,7 @@ from symphony_doctor.reports._summary import (
     Line,
     Verdict,
     access_problems,
+    earlier_words,
     footer,
     heading,
     made_by,
@@ -28,14 +29,9 @@ from symphony_doctor.reports._summary import (
 from symphony_doctor.reports._words import clock, one_line, plural
 from symphony_doctor.reports.areas import Area, State, areas_of
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
-from symphony_doctor.reports.text.page import Page, cut
+from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
+from symphony_doctor.reports.text.recap import DATA_AT_RISK, ROWS, add_recap
 
-_STYLES: Final = {
-    Severity.CRITICAL: "bold white on red",
-    Severity.ERROR: "bold red",
-    Severity.WARNING: "bold yellow",
-    Severity.INFO: "bold blue",
-}
 _MARKS: Final = {
     State.PASSED: ("✓", "green"),
     State.WARNING: ("!", "bold yellow"),
@@ -50,35 +46,58 @@ _STATUS_STYLES: Final = {
 }
 _CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "dim"}
 _CELL, _SHORTEST_NAME = 6, 12
-_DATA_AT_RISK: Final = "DL"
-"""Findings of this family stand above the areas."""
+_SEE_TIMELINE: Final = (". See `symphony-doctor timeline`.", ". See `timeline`.")
 
 
-def to_screen(report: Report, *, width: int = 80, color: bool = False, verbosity: int = 0) -> str:
+def to_screen(
+    report: Report, *, width: int = 80, color: bool = False, verbosity: int = 0, changes: Sequence[str] = ()
+) -> str:
     """Return the report in lines of at most ``width`` columns; commands are never wrapped.
 
-    ``verbosity`` -1 is one line; 1 adds the nodes, the evidence, every check with its outcome, and what was read.
+    ``verbosity`` -1 is one line; 1 adds the nodes, the evidence and what was read; 2 adds every check with its time.
+    ``changes`` are the latest lines of `--watch`.
     """
     page = _Page(width)
     if verbosity < 0:
         page.add((one_line_verdict(report), _verdict_style(verdict(report)) if color else ""))
     else:
-        _fill(page, report, verbose=verbosity > 0)
+        _fill(page, report, verbosity, changes)
     return page.text(color=color)
 
 
-def _fill(page: _Page, report: Report, *, verbose: bool) -> None:
+def _fill(page: _Page, report: Report, verbosity: int, changes: Sequence[str]) -> None:
+    verbose = verbosity > 0
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
-    probe = report.overview.probe
     if words := access_words(report):
         page.wrap([(f"Access: {words}", "dim")], hanging=8)
     start = page.height if words else 0
     for text in access_problems(report):
-        page.blank()
-        page.wrap([("ACCESS  ", _STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
+        page.begin_problem()
+        page.wrap([("ACCESS  ", SEVERITY_STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
     problems = problems_of(report, verbose=verbose)
-    at_risk = [problem for problem in problems if problem.code.startswith(_DATA_AT_RISK) and not problem.is_note]
+    at_risk = [problem for problem in problems if problem.code.startswith(DATA_AT_RISK) and not problem.is_note]
     page.problems(at_risk, verbose=verbose)
+    _add_outline(page, report, is_first=page.height == start)
+    if verbose and report.overview.nodes:
+        page.blank()
+        page.nodes(report)
+    page.problems([problem for problem in problems if problem not in at_risk], verbose=verbose)
+    if verbosity > 1:
+        page.blank()
+        page.checks(report)
+    if verbose:
+        page.blank()
+        page.wrap([(made_by(report), "dim")])
+        page.notices(footer(report, verbose=True))
+    elif lines := notices(report):
+        page.blank()
+        page.notices(lines)
+    _add_end(page, report, changes, verbose=verbose)
+
+
+def _add_outline(page: _Page, report: Report, *, is_first: bool) -> None:
+    """Add the matrix of a probe, or the areas that no finding speaks for."""
+    probe = report.overview.probe
     # the verdict names the next step; a hint at a further option would compete with it
     if probe is not None:
         if rows := matrix(probe):
@@ -86,29 +105,41 @@ def _fill(page: _Page, report: Report, *, verbose: bool) -> None:
             page.matrix(rows)
             page.wrap([(LEGEND, "dim")], indent=2)
         page.notices(Line(label, text) for label, text in probe_lines(probe))
-    elif areas := [each for each in areas_of(report) if not (report.next_command and each.is_optional)]:
-        if page.height != start:
+    elif areas := [
+        each for each in areas_of(report) if not (each.is_repetition or (report.next_command and each.is_optional))
+    ]:
+        if not is_first:
             page.blank()
         page.areas(areas)
-    if verbose and report.overview.nodes:
-        page.blank()
-        page.nodes(report)
-    page.problems([problem for problem in problems if problem not in at_risk], verbose=verbose)
-    if verbose:
-        page.blank()
-        page.checks(report)
-        page.blank()
-        page.wrap([(made_by(report), "dim")])
-        page.notices(footer(report, verbose=True))
-    elif lines := notices(report):
-        page.blank()
-        page.notices(lines)
-    page.blank()
-    page.verdict(verdict(report), verbose=verbose)
+
+
+def _add_end(page: _Page, report: Report, changes: Sequence[str], *, verbose: bool) -> None:
+    """Add the verdict. If the first problem would scroll away, repeat the root causes above it."""
+    end = _Page(page.width)
+    if changes:
+        end.blank()
+        for line in changes:
+            end.add((cut(line, page.width), "dim"))
+    end.blank()
+    if words := earlier_words(report):
+        hints = (hint for hint in _SEE_TIMELINE if cell_len(words + hint) <= page.width)
+        end.add((cut(words, page.width) + next(hints, ""), "yellow"))
+    end.verdict(verdict(report), verbose=verbose)
+    if page.first_problem is not None and page.rows(page.first_problem) + end.rows() > ROWS:
+        add_recap(page, report, ROWS - end.rows())
+    page.extend(end)
 
 
 class _Page(Page):
     """A page with the parts of a report."""
+
+    first_problem: int | None = None
+    """the line in which the first problem begins"""
+
+    def begin_problem(self) -> None:
+        """Add the empty line before a problem."""
+        self.blank()
+        self.first_problem = self.first_problem or self.height
 
     def verdict(self, judged: Verdict, *, verbose: bool) -> None:
         """Add the end of the report; it names the option for details where that fits."""
@@ -162,13 +193,18 @@ class _Page(Page):
     def problems(self, problems: Iterable[Problem], *, verbose: bool) -> None:
         """Add problems, each after an empty line."""
         for problem in problems:
-            self.blank()
+            if problem.is_note:
+                self.blank()
+            else:
+                self.begin_problem()
             self._problem(problem, verbose=verbose)
 
     def _problem(self, problem: Problem, *, verbose: bool) -> None:
         """Add a problem with its consequence, its related findings and its first remedy; all of them if verbose."""
         label = f"{problem.severity.word.upper()}  "
-        self.wrap([(label, _STYLES[problem.severity]), (problem.title, "bold")], hanging=len(label), end=problem.code)
+        self.wrap(
+            [(label, SEVERITY_STYLES[problem.severity]), (problem.title, "bold")], hanging=len(label), end=problem.code
+        )
         for case in problem.cases:
             self.wrap([(f"- {case}", "")], indent=2, hanging=2)
         if problem.more_cases:
@@ -190,15 +226,22 @@ class _Page(Page):
     def _evidence(self, evidence: Iterable[EvidenceEntry]) -> None:
         # "up: its server responds" is what was expected, too
         differing = [entry for entry in evidence if entry.expected != entry.actual.partition(": ")[0]]
-        if differing:
-            rows = [[entry.source, entry.expected, entry.actual, entry.where] for entry in differing]
-            self._table(["source", "expected", "found", "where"], rows, 2)
+        headers = ["source", "expected", "found", "where"]
+        rows = [[entry.source, entry.expected, entry.actual, entry.where] for entry in differing]
+        # tabulate adds two columns to each header
+        widths = (max(len(header) + 2, *map(cell_len, cells)) for header, *cells in zip(headers, *rows, strict=True))
+        if rows and sum(widths) + 2 * len(headers) <= self.width:
+            self._table(headers, rows, 2)
+            return
+        for source, expected, actual, where in rows:
+            spans = [(f"{source}: ", "bold"), (actual, ""), (f"; expected {expected}" if expected else "", "")]
+            self.wrap([*spans, (f" ({where})" if where else "", "dim")], indent=2, hanging=2)
 
     def _related(self, explained: Sequence[ReportedFinding]) -> None:
         if explained:
             self.wrap([("Related findings:", "dim")], indent=2)
         for item in explained:
-            spans = [(f"{item.severity.word} {one_line(item.code)} ", _STYLES[item.severity])]
+            spans = [(f"{item.severity.word} {one_line(item.code)} ", SEVERITY_STYLES[item.severity])]
             self.wrap([*spans, (one_line(item.finding.title), "")], indent=4, hanging=2)
 
     def _repairs(self, repairs: Sequence[Repair], *, verbose: bool) -> None:
@@ -250,4 +293,4 @@ class _Page(Page):
 def _verdict_style(judged: Verdict) -> str:
     if judged.proven:
         return "bold green"
-    return _STYLES[max(judged.severity or Severity.WARNING, Severity.WARNING)]
+    return SEVERITY_STYLES[max(judged.severity or Severity.WARNING, Severity.WARNING)]

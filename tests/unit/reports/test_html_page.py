@@ -82,10 +82,15 @@ def test_the_headline_looks_like_what_it_says(report: Report, mark: str, style: 
 
 def test_what_takes_something_from_the_verdict_stands_beneath_it() -> None:
     assert page.texts(page.read(scenes.crashed()), f"//ul[{has('doubts')}]/li")[0].startswith("CRASHED XX001")
-    assert any(
-        "did not answer" in line for line in page.texts(page.read(scenes.skipped()), f"//ul[{has('doubts')}]/li")
-    )
-    assert page.read(scenes.healthy()).xpath(f"//ul[{has('doubts')}]") == []
+    assert page.read(scenes.healthy()).xpath(f"//*[{has('doubts')}]") == []
+
+
+def test_what_was_skipped_is_one_sentence_below_the_findings() -> None:
+    read = page.read(scenes.skipped())
+    (folded,) = read.xpath(f"//section[@id='findings']/details[{has('doubts')}][not(@open)]")
+    assert "skipped" in page.words(folded[0])
+    assert "did not answer" in page.words(folded[1])
+    assert read.xpath("//header/ul") == []
 
 
 def test_root_causes_come_in_the_order_of_the_report_with_what_they_explain_beneath() -> None:

@@ -31,9 +31,9 @@ def test_each_node_has_a_line_that_says_what_it_waits_for() -> None:
     clock.now += 1.5
 
     assert shown.lines((80, 24)) == (
-        "Running for 1.5 s, 1 of 2 nodes ready, at most 4 s left for this step",
+        "Running for 1.5 s, 1 of 2 nodes done, at most 4 s left for this step",
         "  node1  reading JSZ page 2 of 7",
-        "  node2  ready",
+        "  node2  done",
     )
 
 
@@ -64,7 +64,7 @@ def test_what_has_ended_is_waited_for_no_more() -> None:
     assert shown.lines((80, 24))[1] == "  node1  connecting"
     shown.ends("/srv/node1", "connecting")
     shown.ends("/srv/node1", "connecting")
-    assert shown.lines((80, 24)) == ("Running for 0.0 s, 2 of 2 nodes ready", "  node1  ready", "  node2  ready")
+    assert shown.lines((80, 24)) == ("Running for 0.0 s, 2 of 2 nodes done", "  node1  done", "  node2  done")
 
 
 def test_files_are_counted_while_they_are_read() -> None:

@@ -29,7 +29,6 @@ symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
   ✓ Configuration
   ✓ Routes
-  ✗ Accounts        Account alice (AAJH7V…NQ5Z) is missing on node3
 
 ERROR  Account alice (AAJH7V…NQ5Z) is missing on node3                     AC001
   node1, node2 hold its JWT. Its user cannot log in by way of node3, which
@@ -101,16 +100,13 @@ def test_a_cascade_is_one_screen_too() -> None:
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
   ✓ Configuration
-  ✗ Identity        The setup wizard ran on node3 separately: 2 identities in o…
-  ! Routes          node3 has no route
-  ! Streams         KV_accounts has a replica that is offline (and 3 more)
 
 CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
           cluster
   Operator, system account and preloaded accounts of node3 all differ from those
   of node1 and node2. Copy from node1: most nodes have its identity.
-  Related: Operators differ; KV_accounts has a replica that is offline (and 3
-    more); node3 has no route
+  Related: Operators differ; KV_accounts has a replica that is offline (3 more
+    like it); node3 has no route
 
   Fix: Copy symphony.config and nats.config from node1 to node3, then restart it
     (destructive)
@@ -182,7 +178,6 @@ symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
   ✓ Configuration
   ✓ Routes
-  ✗ Streams         Stream KV_a has 1 replica; expected 3 (and 2 more)
 
 ERROR  Replicas too low: 3 findings                                        JS001
   - Stream KV_a has 1 replica; expected 3
@@ -205,24 +200,26 @@ INFO  The resolver's interval is 10m                                       CF005
     )
 
 
-def test_verbose_adds_evidence_and_every_check() -> None:
+def test_only_debugging_adds_the_time_of_each_check() -> None:
+    report = builder.report(builder.account_missing())
+    assert ["outcome    ms" in screen(report, verbosity) for verbosity in (0, 1, 2)] == [False, False, True]
+
+
+def test_verbose_adds_evidence() -> None:
     assert (
         screen(builder.report(*builder.wizard()), verbosity=1)
         == """\
 symphony: 3 nodes                                           2026-01-02 03:04 UTC
 
   ✓ Configuration
-  ✗ Identity        The setup wizard ran on node3 separately: 2 identities in o…
-  ! Routes          node3 has no route
-  ! Streams         KV_accounts has a replica that is offline (and 3 more)
 
 CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
           cluster
   Operator, system account and preloaded accounts of node3 all differ from those
   of node1 and node2. Copy from node1: most nodes have its identity.
   on node3; cluster identity
-  source    expected                found                   where
-  node3     OBX3RD…Q7KM (symphony)  OD6SPE…W2TA (symphony)  /srv/node3/nats.config:3:1
+  node3: OD6SPE…W2TA (symphony); expected OBX3RD…Q7KM (symphony)
+    (/srv/node3/nats.config:3:1)
   Related findings:
     critical ID001 Operators differ
     error JS003 KV_accounts has a replica that is offline
@@ -237,17 +234,17 @@ CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
     scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
     sudo systemctl restart symphony
 
-  check    name                outcome    ms
-  ID004    wizard-per-node     failed     1.5
-  ID001    operator-mismatch   failed     1.5
-  JS003    replica-unhealthy   failed     1.5
-  RT006    route-mesh-partial  failed     1.5
-  CF001    rule-cf001          passed     0.2
-  CF002    rule-cf002          passed     0.2
-  RT001    rule-rt001          passed     0.2
-
 symphony-doctor 0.1.0, 2026-01-02 03:04:05 UTC
 Read: files, NATS and INFO of all 3 nodes; 7 checks: 3 passed, 4 failed
+
+Root causes, the most urgent first (details above):
+CRITICAL  The setup wizard ran on node3 separately: 2 identities in on…    ID004
+
+Next: Copy symphony.config and nats.config from node1 to node3, then restart it
+  (destructive)
+  cp -a /srv/node3/storage /srv/node3/storage.before &&
+  scp node1:/srv/node1/symphony.config node1:/srv/node1/nats.config /srv/node3/ &&
+  sudo systemctl restart symphony
 
 1 critical, 6 related findings.
 """

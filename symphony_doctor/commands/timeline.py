@@ -1,0 +1,104 @@
+"""``symphony-doctor timeline``: what happened to the cluster, from the logs of its nodes."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from symphony_doctor.cli.option_groups import GroupedCommand, hide_options
+from symphony_doctor.cli.options import DURATION
+from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.output import is_ascii, is_colored, write_clean
+from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.remedies.journal import default_directory
+from symphony_doctor.reports._words import ascii_only, one_line
+from symphony_doctor.reports.text.timeline import timeline_screen
+from symphony_doctor.reports.timeline_json import timeline_document
+from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.diagnose import new_secrets
+from symphony_doctor.workflows.timeline import When, past_of
+
+UNPROVEN = 3
+
+
+class _When(click.ParamType[When]):
+    name = "time"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> When:
+        if isinstance(value, When):
+            return value
+        try:
+            return When(DURATION.convert(value, param, ctx), is_relative=True)
+        except click.BadParameter:
+            pass
+        try:
+            at = datetime.fromisoformat(str(value))
+            return When(at.replace(tzinfo=at.tzinfo or UTC).timestamp(), is_relative=False)
+        except (ValueError, OverflowError):
+            self.fail(f"{value!r} is not a valid time. Expected, for example, 24h, 7d or 2026-12-24T02:00", param, ctx)
+
+
+@click.command("timeline", cls=GroupedCommand)
+@evidence_options(samples=1)
+@click.option(
+    "--since",
+    type=_When(),
+    default="24h",
+    show_default=True,
+    metavar="T",
+    help="Begin: a time, or how long before --until.",
+)
+@click.option("--until", type=_When(), metavar="T", help="End: a time, or how long ago.  [default: now]")
+@click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
+@click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
+@click.option("-v", "--verbose", is_flag=True, help="Show every event of each episode.")
+@click.option("--no-color", is_flag=True, help="Disable colours, like NO_COLOR in the environment.")
+def command(
+    request: Request,
+    since: When,
+    until: When | None,
+    journal: Path | None,
+    is_json: bool,
+    verbose: bool,
+    no_color: bool,
+) -> int:
+    """Show what happened to the cluster: stops, crashes, partitions, outages and repairs.
+
+    Times are in UTC, unless they name a zone. Exit status 3 if no log, or a log that you specified, could not be read.
+
+    \b
+    Examples:
+      symphony-doctor timeline --ssh
+      symphony-doctor timeline --since 2h --until 2026-12-24T03:00+01:00
+      symphony-doctor timeline --bundle node1.tar.gz --bundle node2.tar.gz
+    """  # noqa: D301 - \b keeps click from joining lines
+    known = new_secrets()
+    # the repairs of this machine are not those of somebody else's bundle
+    repairs = journal or (None if request.bundles else default_directory(request.environment))
+    timeline, cluster = run_interruptible(past_of(request, since, until or When(0.0, is_relative=True), repairs, known))
+    (timeline, name), masked = known.clean_value((timeline, cluster.name))
+    if is_json:
+        document = json.dumps(timeline_document(timeline, name), indent=2) + "\n"
+    else:
+        width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
+        document = timeline_screen(timeline, name, width=width, color=is_colored(color=not no_color), verbose=verbose)
+    for line in cluster.unseen:
+        click.echo(known.redact(one_line(line)), err=True)
+    form = Form.QUOTED if is_json else Form.PLAIN
+    write_clean(ascii_only(document) if is_ascii() else document, known, form=form, masked=masked)
+    failed = any(
+        isinstance(node.log, Missing) and node.log.state is not State.NOT_ASKED and not node.log.is_absence
+        for node in cluster.nodes
+    )
+    return UNPROVEN if failed or cluster.unseen or not any(lane.covered for lane in timeline.lanes) else 0
+
+
+hide_options(command, "urls", "load_balancers", "samples", "interval", "debug_pods")

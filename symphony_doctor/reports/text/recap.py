@@ -1,0 +1,70 @@
+"""The end of a report that is longer than a terminal: each root cause in one line, and the next thing to do."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.report import Report
+from symphony_doctor.reports._problems import Problem, foremost, problems_of
+from symphony_doctor.reports._summary import access_problems
+from symphony_doctor.reports._words import plural
+from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
+
+ROWS: Final = 23
+"""Rows of a terminal of 24 that stay visible above the prompt."""
+
+DATA_AT_RISK: Final = "DL"
+"""Findings of this family come before all others."""
+
+_MOST_REMEDY_ROWS: Final = 9
+_LABEL: Final = len("CRITICAL  ")
+
+
+def add_recap(page: Page, report: Report, rows: int) -> None:
+    """Add at most so many rows. The root causes that do not fit are counted."""
+    problems = [each for each in problems_of(report, verbose=False) if not each.is_note]
+    problems.sort(key=lambda each: not each.code.startswith(DATA_AT_RISK))
+    lines = [(each.severity, each.severity.word.upper(), _title(each), each.code) for each in problems]
+    lines += [(Severity.ERROR, "ACCESS", text, "") for text in access_problems(report)]
+    remedy = _next_step(problems[0], page.width) if problems else Page(page.width)
+    room = max(2, rows - remedy.rows() - 2)
+    shown = lines if len(lines) <= room else lines[: room - 1]
+    page.blank()
+    page.add(("Root causes, the most urgent first (details above):", "bold"))
+    for severity, label, title, code in shown:
+        text = cut(title, page.width - _LABEL - len(code) - 4)
+        gap = (" " * (_LABEL - len(label)), "")
+        page.wrap([(label, SEVERITY_STYLES[severity]), gap, (text, "")], end=code)
+    if len(shown) < len(lines):
+        page.add((" " * _LABEL + f"and {plural(len(lines) - len(shown), 'more root cause')}", ""))
+    page.extend(remedy)
+
+
+def _title(problem: Problem) -> str:
+    return f"{len(problem.roots)} like: {problem.cases[0]}" if problem.cases else problem.title
+
+
+def _next_step(problem: Problem, width: int) -> Page:
+    """Return the first remedy of a problem. Its commands are whole or not there: a part could do harm."""
+    repairs, _ = foremost(problem.repairs) if problem.has_many else (problem.repairs, 0)
+    repair = next((each for each in repairs if each.is_first), None)
+    head, commands = Page(width), Page(width)
+    head.blank()
+    if repair is None:
+        head.wrap([("Next: ", "bold green"), (f"Read {problem.code} above", "")])
+        return head
+    caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
+    head.wrap([("Next: ", "bold green"), (cut(repair.title, 2 * width), ""), *caution], hanging=2)
+    for line in repair.fix_commands:
+        commands.add(("  ", ""), (line, "cyan"))
+    for block in () if repair.fix_commands else repair.blocks:
+        if block.text:
+            commands.wrap([(block.text, "")], indent=2)
+        for line in block.lines:
+            commands.add(("    " if block.text else "  ", ""), (line, "cyan"))
+    if head.rows() + commands.rows() <= _MOST_REMEDY_ROWS and (repair.fix_commands or not repair.is_long):
+        head.extend(commands)
+    else:
+        head.add((f"  The steps are under {problem.code} above{', with -v' * repair.is_long}.", ""))
+    return head

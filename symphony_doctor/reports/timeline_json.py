@@ -1,0 +1,63 @@
+"""The timeline as JSON. Times are RFC 3339 in UTC."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from symphony_doctor.model.timeline import Episode, Event, Timeline
+from symphony_doctor.reports._words import clock
+from symphony_doctor.reports.episode_words import episode_words, event_words
+
+SCHEMA: Final = "symphony-doctor/timeline/v1"
+
+
+def timeline_document(timeline: Timeline, name: str) -> dict[str, Any]:
+    """Return the document of `timeline --json`."""
+    return {
+        "schema": SCHEMA,
+        "cluster": name,
+        "since": _time(timeline.since),
+        "until": _time(timeline.until),
+        "nodes": [
+            {
+                "name": lane.node,
+                "no_log": [_period(*gap) for gap in timeline.gaps(lane)],
+                "reason": lane.why,
+                "corrected_seconds": round(lane.shift, 1),
+            }
+            for lane in timeline.lanes
+        ],
+        "episodes": [_episode(each) for each in timeline.episodes],
+    }
+
+
+def _episode(episode: Episode) -> dict[str, Any]:
+    return {
+        **_period(episode.at, episode.until),
+        "is_open": episode.is_open,
+        "summary": episode_words(episode),
+        "first": _event(episode.first),
+        "events": [_event(each) for each in episode.events],
+        "outages": [
+            {**_period(each.at, each.until), "scope": each.scope.value, "node": each.node or None}
+            for each in episode.outages
+        ],
+    }
+
+
+def _event(event: Event) -> dict[str, Any]:
+    return {
+        "at": _time(event.at),
+        "kind": event.kind.value,
+        "node": event.node or None,
+        "text": event_words(event),
+        "is_estimated": event.is_estimated,
+    }
+
+
+def _period(begin: float, end: float) -> dict[str, Any]:
+    return {"begin": _time(begin), "end": _time(end), "seconds": round(end - begin, 1)}
+
+
+def _time(at: float) -> str:
+    return f"{clock(round(at)).replace(' ', 'T')}Z"
