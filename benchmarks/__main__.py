@@ -26,6 +26,7 @@ from benchmarks import (
     probing,
     publishing,
     scaling,
+    timeline,
     transports,
     verifying,
     watching,
@@ -54,6 +55,7 @@ def whole() -> None:
     verifying.main(verifying.ROUNDS, verifying.MEGABYTES, verifying.MESSAGE)
     asyncio.run(probing.main(probing.ROUNDS))
     asyncio.run(backups.main(backups.ROUNDS, backups.ACCOUNTS, backups.STREAMS, backups.MEGABYTES))
+    timeline.main(timeline.ROUNDS, timeline.MEGABYTES)
     first_run.main(first_run.ROUNDS)
     transports.main()
 
@@ -74,6 +76,7 @@ def small() -> None:
     verifying.main(1, 6, verifying.MESSAGE)
     asyncio.run(probing.main(1))
     asyncio.run(backups.main(1, 2, 1, 2))
+    timeline.main(1, 1)
 
 
 if __name__ == "__main__":

@@ -33,8 +33,13 @@ def access(lab: Lab) -> list[str]:
 
 @pytest.mark.parametrize(
     ("command", "words"),
-    [(["streams"], "KV_symphony_shares"), (["self-test"], "node3"), (["ok-to-stop", "node2"], "node2")],
-    ids=["streams", "self-test", "ok-to-stop"],
+    [
+        (["streams"], "KV_symphony_shares"),
+        (["self-test"], "node3"),
+        (["ok-to-stop", "node2"], "node2"),
+        (["timeline"], "writes  "),
+    ],
+    ids=["streams", "self-test", "ok-to-stop", "timeline"],
 )
 def test_a_question_about_the_cluster(command: list[str], words: str, access: list[str]) -> None:
     done = doctor(*command, *access)

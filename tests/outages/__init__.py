@@ -1,0 +1,1 @@
+"""Random stops, kills, partitions and reloads on real servers, against what `timeline` reports of them."""
