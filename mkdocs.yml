@@ -34,6 +34,7 @@ nav:
       - Options and exit status: options.md
       - Input files and their limits: input.md
       - Troubleshooting: troubleshooting.md
+      - What happened last night: timeline.md
       - Probe the cluster as a client: probe.md
       - Verify stored messages: verify.md
       - Problems without a known cause: complaints.md
@@ -63,6 +64,7 @@ nav:
       - Observations on real servers: development/nats-observations.md
       - Guarantees: development/guarantees.md
       - Chaos: development/chaos.md
+      - Outages: development/outages.md
       - Remedies: development/remedies.md
       - Repairs: development/healing.md
       - Untidy data: development/untidy-data.md
