@@ -10,8 +10,7 @@ from typing import Final
 
 from symphony_doctor.engine.log_clocks import NodeHistory
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.log import FatalReason
-from symphony_doctor.model.log_history import EntryKind, HistoryEntry
+from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
 from symphony_doctor.model.timeline import Absence, Event, EventKind
 
 _STALL_DELAY: Final = 11.0
@@ -30,8 +29,13 @@ _STALE: Final = 120.0
 """Seconds within which a server closes a route that does not answer its pings."""
 
 _AT_ONCE: Final = 1.0
-_ENDS: Final = frozenset({EntryKind.STOPPED, EntryKind.EXITED, EntryKind.FATAL})
-_OF_SERVER: Final = frozenset(EntryKind) - _ENDS - {EntryKind.OUT_OF_MEMORY}
+_ENDS: Final = {
+    EntryKind.STOPPED: EventKind.STOPPED,
+    EntryKind.KILLED: EventKind.KILLED,
+    EntryKind.OUT_OF_MEMORY: EventKind.OUT_OF_MEMORY,
+    EntryKind.EXITED: EventKind.CRASHED,
+    EntryKind.FATAL: EventKind.CRASHED,
+}
 
 
 class Witnesses:
@@ -116,7 +120,7 @@ def down_periods(history: NodeHistory, witnesses: Witnesses) -> Iterator[Absence
     """Yield the periods from each end of a server until it was ready again."""
     if history.lane.covered is None:
         return
-    kills = [each.at for each in history.of(EntryKind.OUT_OF_MEMORY)]
+    kills = [each.at for each in history.of(EntryKind.KERNEL_KILL)]
     cause: Event | None = None
     alive_at = started_at = None
     for entry in history.entries:
@@ -130,32 +134,33 @@ def down_periods(history: NodeHistory, witnesses: Witnesses) -> Iterator[Absence
         elif entry.kind is EntryKind.READY and cause is not None:
             yield Absence(cause, entry.at)
             cause = None
-        if entry.kind in _OF_SERVER:
+        elif cause is not None and entry.kind not in OF_HOST and _is_outlived(cause, entry, started_at):
+            cause = None
+        if entry.kind not in OF_HOST:
             alive_at = max(entry.until, alive_at or 0.0)
     first, end = history.lane.covered
     cause = cause or _last_kill(history, witnesses, kills, alive_at or first)
-    # a fatal line of another part of Symphony does not end the server
-    is_alive = cause is not None and history.node.is_up and (started_at or 0.0) < cause.at
-    if cause is not None and not is_alive:
+    if cause is not None and not history.node.is_up:
         yield Absence(cause, max(end, cause.at), is_open=True)
 
 
 def _last_kill(history: NodeHistory, witnesses: Witnesses, kills: list[float], after: float) -> Event | None:
     """Return the end of a server that is down now and logged none, if anything tells its time."""
-    is_known = witnesses.loss_of(history.name, after, inf) is not None or any(at > after for at in kills)
-    is_gone = history.node.is_down and not history.node.has_process
-    return _killed(history.name, witnesses, kills, after, inf) if is_known and is_gone else None
+    if not history.node.is_down or history.node.has_process:
+        return None
+    found = _killed(history.name, witnesses, kills, after, inf)
+    return found if found.at < inf else None
 
 
 def _cause(node: str, entry: HistoryEntry, kills: list[float]) -> Event:
-    if entry.kind is EntryKind.STOPPED:
-        return Event(entry.at, EventKind.STOPPED, node)
-    is_memory = entry.about == FatalReason.MEMORY and "OOM" in entry.text.upper()
-    if is_memory or any(abs(at - entry.at) < _FIRST_ELECTION for at in kills):
-        return Event(entry.at, EventKind.OUT_OF_MEMORY, node)
-    if entry.about == "SIGKILL":
-        return Event(entry.at, EventKind.KILLED, node)
-    return Event(entry.at, EventKind.CRASHED, node, entry.text or entry.about)
+    is_memory = entry.kind is EntryKind.KILLED and any(abs(at - entry.at) < _FIRST_ELECTION for at in kills)
+    return Event(entry.at, EventKind.OUT_OF_MEMORY if is_memory else _ENDS[entry.kind], node, entry.text)
+
+
+def _is_outlived(cause: Event, entry: HistoryEntry, started_at: float | None) -> bool:
+    """Tell whether a server went on after a fatal line, which was then of another part of Symphony."""
+    is_same_run = (started_at or 0.0) < cause.at
+    return cause.kind is EventKind.CRASHED and is_same_run and entry.at - cause.at > _STALL_REPEATS
 
 
 def _killed(node: str, witnesses: Witnesses, kills: list[float], after: float, before: float) -> Event:
@@ -171,15 +176,17 @@ def _killed(node: str, witnesses: Witnesses, kills: list[float], after: float, b
 def unlogged_periods(histories: Sequence[NodeHistory], witnesses: Witnesses) -> Iterator[Absence]:
     """Yield the periods in which peers had no route to a node whose own log is missing."""
     by_name = {each.name: each for each in histories}
+    ends = {
+        each.name: [*(entry.at for entry in each.of(*_ENDS)), (each.lane.covered or (inf,))[-1]] for each in histories
+    }
     back_at: dict[str, float] = {}
     for witness, entry in witnesses.closed:
         node = witnesses.peer_of(entry)
         if not node or by_name[node].covers(entry.at) or entry.at <= back_at.get(node, 0.0):
             continue
         reopened = witnesses.reopened_at(witness, entry)
-        own_ends = (each.at for each in by_name[witness].of(*_ENDS) if each.at >= entry.at - _AT_ONCE)
         # a witness that has stopped cannot tell when the node came back
-        known_until = next(own_ends, (by_name[witness].lane.covered or (0.0, entry.at))[1])
+        known_until = ends[witness][min(bisect_right(ends[witness], entry.at - _AT_ONCE), len(ends[witness]) - 1)]
         until = known_until if reopened is None else min(reopened, known_until)
         if until - entry.at > _AT_ONCE / 10:
             back_at[node] = until

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.log import Log
-from symphony_doctor.model.log_history import EntryKind, HistoryEntry
+from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
 from symphony_doctor.model.timeline import Lane
 
 _ZONE_STEP: Final = 900.0
@@ -81,7 +81,7 @@ def _history(node: Node, now: float) -> NodeHistory:
     entries = (entry for log in logs if log.history for entry in _shifted(log.history.entries, shifts[log]))
     # the journal can reach further back than the file with the server's own lines
     main = max(
-        logs, key=lambda log: sum(each.kind not in _OF_HOST for each in log.history.entries) if log.history else 0
+        logs, key=lambda log: sum(each.kind not in OF_HOST for each in log.history.entries) if log.history else 0
     )
     first = max(main.first_at or 0.0, (main.history and main.history.since) or 0.0) + shifts[main]
     last = max((log.last_at or 0.0) + shifts[log] for log in logs)
@@ -89,9 +89,6 @@ def _history(node: Node, now: float) -> NodeHistory:
     is_current = main.is_original or (node.is_down and main.stopped) or _start_shift(main, node) is not None
     lane = Lane(node.name, (first, max(last, now) if is_current else last), shift=shifts[main])
     return NodeHistory(node, lane, tuple(sorted(entries, key=attrgetter("at"))), is_anchored=skew is not None)
-
-
-_OF_HOST: Final = frozenset({EntryKind.STOPPED, EntryKind.EXITED, EntryKind.FATAL, EntryKind.OUT_OF_MEMORY})
 
 
 def _zone_shift(log: Log, node: Node) -> float:

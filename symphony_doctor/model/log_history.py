@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Final
 
 from msgspec import Struct
 
@@ -10,8 +11,8 @@ from msgspec import Struct
 class EntryKind(StrEnum):
     """The kind of a line in the history. ``HistoryEntry.about`` names its object.
 
-    exited: the service manager saw the process end by a signal or with an error. fatal: by its ``FatalReason``.
-    out-of-memory: the kernel killed a process of a server; without a unit, it can be that of another node on the host.
+    killed, exited: the service manager saw the process end by SIGKILL, or in another way that is not orderly.
+    out-of-memory: the kernel killed it. kernel-kill: the kernel killed a server, which can be another one on the host.
     meta-leader: by the leader's name, which is empty for the server itself. stream-leader: the server became the leader
     of a stream, also of a new one. stalled: a stream on the server has had no quorum for at least 10 s.
     deposed: the server stopped leading a stream, because a peer has begun an election.
@@ -21,9 +22,11 @@ class EntryKind(StrEnum):
     STARTED = "started"
     READY = "ready"
     STOPPED = "stopped"
+    KILLED = "killed"
     EXITED = "exited"
     FATAL = "fatal"
     OUT_OF_MEMORY = "out-of-memory"
+    KERNEL_KILL = "kernel-kill"
     RELOADED = "reloaded"
     RELOAD_REFUSED = "reload-refused"
     META_LEADER = "meta-leader"
@@ -35,6 +38,19 @@ class EntryKind(StrEnum):
     ROUTE_CLOSED = "route-closed"
     STREAM_DELETED = "stream-deleted"
     DISK_FULL = "disk-full"
+
+
+OF_HOST: Final = frozenset(
+    {
+        EntryKind.STOPPED,
+        EntryKind.KILLED,
+        EntryKind.EXITED,
+        EntryKind.FATAL,
+        EntryKind.OUT_OF_MEMORY,
+        EntryKind.KERNEL_KILL,
+    }
+)
+"""The kinds that systemd or the kernel can log. They do not show that a server runs."""
 
 
 class HistoryEntry(Struct, frozen=True, gc=False):

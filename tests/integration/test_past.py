@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import re
 import socket
 import subprocess
@@ -30,6 +31,7 @@ def test_an_outage_that_is_over_is_reported(start: Callable[..., Lab], tmp_path:
     lab = start(user_accounts=0)
     access = [*Doctor(lab).arguments("both"), "--timeout", "30s"]
     asyncio.run(lab.stop_node("node2", kill=True))
+    killed_at = time.time()
     time.sleep(2)
     asyncio.run(lab.stop_node("node3"))
     time.sleep(6)
@@ -53,6 +55,17 @@ def test_an_outage_that_is_over_is_reported(start: Callable[..., Lab], tmp_path:
         ends = [(each["node"], each["kind"]) for each in outage["events"] if each["kind"] in {"killed", "stopped"}]
         assert ends == [("node2", "killed"), ("node3", "stopped")]
         assert "all" in [each["scope"] for each in outage["outages"]]
+
+    # a test cannot write to the kernel's journal
+    entry = {
+        "__REALTIME_TIMESTAMP": str(int(killed_at * 1e6)),
+        "MESSAGE": "Out of memory: Killed process 7 (nats-server)",
+    }
+    program = tmp_path / "journalctl"
+    program.write_text(f"#!/bin/sh\ncase $* in *_TRANSPORT=kernel*) echo '{json.dumps(entry)}';; esac\n")
+    program.chmod(0o700)
+    done = doctor("timeline", *access, environment={"PATH": f"{tmp_path}:{os.environ['PATH']}"})
+    assert "node2 was killed for lack of memory; no writes for " in done.out
 
 
 def test_a_bundle_has_the_profiles_of_each_server(start: Callable[..., Lab], tmp_path: Path) -> None:

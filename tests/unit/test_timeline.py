@@ -116,6 +116,11 @@ def test_the_journal_tells_why_a_server_ended(tmp_path: Path, line: str, words: 
     assert (begin, summary.startswith("node2 "), words in summary) == ("02:14:07", True, True)
 
 
+def test_a_fatal_line_that_the_server_outlives_is_no_crash(tmp_path: Path) -> None:
+    entries = [(0, "level=fatal msg=extension"), (600, ELECTED), (900, STOP), (910, *START)]
+    assert story(nodes(tmp_path, node2=entries)) == [("02:15:00", "node2 was stopped; no outage")]
+
+
 def test_a_rolling_restart_is_not_an_outage(tmp_path: Path) -> None:
     logs = {name: [(60 * at, STOP), (60 * at + 20, *START)] for at, name in enumerate(NODES)}
     options = nodes(tmp_path, **logs)

@@ -90,7 +90,8 @@ def _exited(message: str) -> Fact | None:
         return None
     if found[1] == "exited":
         return Fact(EntryKind.EXITED, text=f"exit status {found[2]}")
-    return Fact(EntryKind.STOPPED) if found[3] == "TERM" else Fact(EntryKind.EXITED, f"SIG{found[3] or found[2]}")
+    kind = {"TERM": EntryKind.STOPPED, "KILL": EntryKind.KILLED}.get(found[3])
+    return Fact(kind) if kind else Fact(EntryKind.EXITED, text=f"signal {found[3] or found[2]}")
 
 
 def _stopping(message: str) -> Fact | None:
@@ -98,7 +99,7 @@ def _stopping(message: str) -> Fact | None:
 
 
 def _killed(message: str) -> Fact | None:
-    return Fact(EntryKind.OUT_OF_MEMORY) if _KERNEL_KILL.search(message) else None
+    return Fact(EntryKind.KERNEL_KILL) if _KERNEL_KILL.search(message) else None
 
 
 _PLAIN: Final = {
@@ -115,7 +116,7 @@ def _known(message: str) -> Fact | None:
     if found is None:
         return None
     if found.kind is LineKind.FATAL:
-        return Fact(EntryKind.FATAL, found.peer, text=found.about)
+        return Fact(EntryKind.OUT_OF_MEMORY) if "OOM killer" in message else Fact(EntryKind.FATAL, text=found.about)
     if found.kind is LogKind.RELOAD:
         return Fact(EntryKind.RELOAD_REFUSED, text=found.about)
     if found.kind is LogKind.STREAM_DELETED and "orphaned stream" in message:

@@ -88,7 +88,8 @@ async def _own_log(
         logs = _joined(file, entries) if has_file else entries
     else:
         logs = await reading
-    if since is not None and isinstance(logs, Seen) and isinstance(kernel := await journal("", outputs=outputs), Seen):
+    has_kernel = since is not None and not isinstance(node.host, ContainerHost)
+    if has_kernel and isinstance(logs, Seen) and isinstance(kernel := await journal("", outputs=outputs), Seen):
         logs = replace(logs, value=(*logs.value, *map(_kills_of, kernel.value)))
     return _as_original(logs), outputs
 
@@ -96,7 +97,7 @@ async def _own_log(
 def _kills_of(kernel: Log) -> Log:
     """Keep only the killed servers of the kernel's log: its other errors are not those of a node."""
     entries = kernel.history.entries if kernel.history else ()
-    return replace(kernel, history=History(tuple(each for each in entries if each.kind is EntryKind.OUT_OF_MEMORY)))
+    return replace(kernel, history=History(tuple(each for each in entries if each.kind is EntryKind.KERNEL_KILL)))
 
 
 def _joined(file: Evidence[tuple[Log, ...]], journal: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
