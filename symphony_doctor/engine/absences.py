@@ -11,7 +11,7 @@ from typing import Final
 from symphony_doctor.engine.log_clocks import NodeHistory
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
-from symphony_doctor.model.timeline import Absence, Event, EventKind
+from symphony_doctor.model.timeline import Absence, Event, EventKind, Outage
 
 _STALL_DELAY: Final = 11.0
 """Seconds from the last contact to the first complaint. raft.go waits 10 s, and then for the next timer of a stream."""
@@ -193,19 +193,38 @@ def unlogged_periods(histories: Sequence[NodeHistory], witnesses: Witnesses) -> 
             yield Absence(Event(entry.at, EventKind.LEFT, node), until, is_open=until != reopened)
 
 
-def stalled_periods(history: NodeHistory, down: Iterable[Absence]) -> Iterator[Absence]:
-    """Yield the periods in which a running server complained that its streams had no quorum."""
+def stalled_periods(
+    history: NodeHistory, down: Iterable[Absence], too_few: Sequence[Outage], witnesses: Witnesses
+) -> Iterator[Absence]:
+    """Yield the periods in which a running server complained that its streams had no quorum.
+
+    ``too_few`` are the periods in which half of the nodes were down.
+    """
     if history.lane.covered is None:
         return
     first, last = history.lane.covered
     leaders = [each.at for each in history.of(EntryKind.META_LEADER, EntryKind.STREAM_LEADER)]
-    bounds = sorted((first, *leaders, *(at for each in down for at in (each.at, each.until))))
+    bounds = sorted(
+        (first, *leaders, *(at for each in down if each.node == history.name for at in (each.at, each.until)))
+    )
     meta = history.of(EntryKind.NO_META_LEADER)
     for entry in history.of(EntryKind.STALLED):
         before, after = bisect_right(bounds, entry.at), bisect_right(bounds, entry.until)
-        begin = max(entry.at - _STALL_DELAY, bounds[max(0, before - 1)])
+        begin = max(_last_contact(history.name, entry.at, too_few, witnesses), bounds[max(0, before - 1)])
         recovered = bounds[after] if after < len(bounds) else inf
         is_open = min(recovered, entry.until + _STALL_REPEATS) > last
         until = last if is_open else recovered if recovered - entry.until <= _STALL_REPEATS else entry.until
         is_whole = any(each.at < until - _AT_ONCE and each.until > begin for each in meta)
         yield Absence(Event(begin, EventKind.NO_QUORUM, history.name, is_estimated=True), until, is_open, is_whole)
+
+
+def _last_contact(node: str, complained_at: float, too_few: Sequence[Outage], witnesses: Witnesses) -> float:
+    """Estimate when a server lost its quorum."""
+    usual = complained_at - _STALL_DELAY
+    # a follower hears only its leader, so it complains sooner if that one goes last
+    at = bisect_right(too_few, complained_at, key=lambda each: each.at)
+    if at and too_few[at - 1].at > usual:
+        return too_few[at - 1].at
+    elections = witnesses.elections_in(usual, complained_at)
+    taken = (at - _FIRST_ELECTION for at, winner, former in elections if former == node != winner)
+    return min(usual, next(taken, usual))

@@ -18,8 +18,8 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.timeline import DOWN, Absence, Episode, Event, EventKind, Outage, Scope, Timeline
 
-_AFTERMATH: Final = 15.0
-"""Seconds after an episode in which further trouble still belongs to it."""
+_AFTERMATH: Final = 10.0
+"""Seconds after an episode in which further trouble still belongs to it: one round of elections."""
 
 _BEFORE: Final = 60.0
 """Seconds before an absence in which a full disk or a repair counts as its begin."""
@@ -41,11 +41,11 @@ def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[
     """Return the episodes that reach into a period, in Unix seconds."""
     histories = histories_of(cluster)
     witnesses = Witnesses(histories)
-    absences = list(unlogged_periods(histories, witnesses))
-    for history in histories:
-        down = [_with_container(each, history) for each in down_periods(history, witnesses)]
-        absences += (*down, *stalled_periods(history, down))
-    absences.sort(key=attrgetter("at"))
+    down = [_with_container(one, each) for each in histories for one in down_periods(each, witnesses)]
+    down += unlogged_periods(histories, witnesses)
+    too_few = list(without_majority(down, len(histories)))
+    stalled = (one for each in histories for one in stalled_periods(each, down, too_few, witnesses))
+    absences = sorted((*down, *stalled), key=attrgetter("at"))
     outages = outages_of(histories, absences, witnesses)
     drafts = _drafts(list(_named(absences, histories)), outages)
     events = sorted((*_events(histories, witnesses), *repairs), key=attrgetter("at"))

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from operator import attrgetter
+from itertools import groupby
+from operator import attrgetter, itemgetter
 from statistics import median
 from typing import Final
 
@@ -117,13 +118,13 @@ def _shifted(entries: Iterable[HistoryEntry], shift: float) -> Iterator[HistoryE
 def _aligned(history: NodeHistory, reference: NodeHistory | None) -> NodeHistory:
     if reference is None or history.lane.covered is None:
         return history
-    theirs = list(_elections(reference))
+    theirs = _elections(reference)
     apart = [other - at for leader, at in _elections(history) for name, other in theirs if name == leader]
     # each difference counts for both seconds next to it
     votes = Counter(int(each // 1) + step for each in apart if abs(each) <= _WIDEST_ZONE for step in (0, 1))
     best = max(votes, key=lambda second: (votes[second], -abs(second)), default=0)
     # a single pair can be two elections of the same node
-    if abs(best) <= 1 or (votes[best] == 1 and not _as_zone(best)):
+    if abs(best) <= 1 or (votes[best] - votes[0] <= 1 and not _as_zone(best)):
         return history
     shift = median(each for each in apart if best - 1 <= each < best + 1)
     first, last = history.lane.covered
@@ -131,5 +132,7 @@ def _aligned(history: NodeHistory, reference: NodeHistory | None) -> NodeHistory
     return replace(history, lane=lane, entries=tuple(_shifted(history.entries, shift)))
 
 
-def _elections(history: NodeHistory) -> Iterator[tuple[str, float]]:
-    return ((each.about or history.node.peer_name, each.at) for each in history.of(EntryKind.META_LEADER)[-_ELECTIONS:])
+def _elections(history: NodeHistory) -> list[tuple[str, float]]:
+    """Return the changes of the leader. A server that returns logs the same leader again."""
+    leaders = ((each.about or history.node.peer_name, each.at) for each in history.of(EntryKind.META_LEADER))
+    return [next(alike) for _, alike in groupby(leaders, key=itemgetter(0))][-_ELECTIONS:]

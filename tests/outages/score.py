@@ -47,7 +47,7 @@ def timeline_of(folder: Path, *nodes: str) -> dict:
 
 
 def score(folder: Path) -> Score:
-    """Judge the timeline of a sequence. Outages less than ``OUTAGE`` apart count as one, on both sides."""
+    """Judge the timeline of a sequence. Outages of the clients that are less than ``OUTAGE`` apart count as one."""
     record, episodes = json.loads((folder / RECORD).read_text()), timeline_of(folder)["episodes"]
     began = record["began"]
     gaps = [
@@ -59,8 +59,8 @@ def score(folder: Path) -> Score:
     real = _joined(gaps)
     every = (_period(each, began) for episode in episodes for each in episode["outages"])
     # the lab is stopped right after the clients
-    reported = _joined(each for each in every if each[0] < record["ended"] - began - 1)
-    found = Score(invented=[_text(each) for each in reported if not any(_overlap(each, one) for one in real)])
+    reported = [each for each in every if each[0] < record["ended"] - began - 1]
+    found = Score(invented=[_text(each) for each in _joined(reported) if not any(_overlap(each, one) for one in real)])
     for outage in real:
         if not any(end - begin > OUTAGE and _overlap((begin, end), outage) for begin, end in gaps):
             continue

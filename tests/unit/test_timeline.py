@@ -85,6 +85,15 @@ def test_a_log_in_another_zone_or_with_a_wrong_clock_is_aligned(tmp_path: Path, 
     assert [each["summary"] for each in found["episodes"]] == [each["summary"] for each in right["episodes"]]
 
 
+def test_nodes_that_return_and_log_the_same_leader_shift_no_clock(tmp_path: Path) -> None:
+    leader = "JetStream cluster new metadata leader: node3/c"
+    logs = {
+        name: [entry for at in times for entry in ((at, STOP), (at + 5, *START, leader))]
+        for name, times in (("node1", (0, 900, 1800)), ("node2", (50, 950, 1850)))
+    }
+    assert [each["corrected_seconds"] for each in document(nodes(tmp_path, **logs))["nodes"]] == [0, 0, 0]
+
+
 def test_a_kill_has_the_time_at_which_peers_noticed_it(tmp_path: Path) -> None:
     options = nodes(
         tmp_path,
