@@ -44,8 +44,11 @@ class Profiles(Struct):
         """Ask the servers side by side, each for one profile after the other."""
 
         async def of(server_id: str, answers: ServerAnswers) -> None:
-            own = (each for each in connections if each.server_id == server_id)
-            way = next(own, connections[0])
+            own = [each for each in connections if each.server_id == server_id]
+            # a dead host would cost another timeout
+            if not own and not any(isinstance(each, Seen) for each in _responses(answers)):
+                return
+            way = (own or connections)[0]
             for name in _OPTIONS if self.is_asked else (GOROUTINES,) if _is_stalled(answers) else ():
                 deadline = Deadline.after(seconds + CPU_SECONDS * ("duration" in _OPTIONS[name]))
                 options = _OPTIONS[name]
@@ -58,9 +61,12 @@ class Profiles(Struct):
             await asyncio.gather(*(of(*each) for each in servers.items()))
 
 
+def _responses(answers: ServerAnswers) -> tuple[Evidence[object], ...]:
+    return answers.server, answers.routes, answers.jetstream, answers.meta_group, answers.health
+
+
 def _is_stalled(answers: ServerAnswers) -> bool:
-    asked = (answers.server, answers.routes, answers.jetstream, answers.meta_group, answers.health)
-    return any(isinstance(each, Missing) and each.reason is Reason.REQUEST_TIMED_OUT for each in asked)
+    return any(isinstance(each, Missing) and each.reason is Reason.REQUEST_TIMED_OUT for each in _responses(answers))
 
 
 class _Profilez(Struct):
