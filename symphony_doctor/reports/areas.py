@@ -137,7 +137,9 @@ def _area(
         is_symptom = name == "Streams" and all(found.cause is not None for found in findings)
         if is_symptom and (text := _copies_text(report.overview)):
             return Area(name, state, text)
-        return Area(name, state, _finding_text(name, findings, report), is_repetition=True)
+        # only this line says how it is known that a node is down
+        has_reason = name == "Nodes" and len(down) == 1
+        return Area(name, state, _finding_text(name, findings, report), is_repetition=not has_reason)
     crashed = [result for result in results if result.status is Status.CRASHED]
     if crashed:
         return Area(name, State.FAILED, f"{plural(len(crashed), 'check')} crashed")
