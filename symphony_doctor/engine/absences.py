@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final
 
@@ -15,6 +15,9 @@ from symphony_doctor.model.timeline import Absence, Event, EventKind, Outage
 
 _STALL_DELAY: Final = 11.0
 """Seconds from the last contact to the first complaint. raft.go waits 10 s, and then for the next timer of a stream."""
+
+_VAGUE: Final = 2.0
+"""Seconds by which that estimate is often too early."""
 
 _STALL_REPEATS: Final = 30.0
 """Seconds after which a server would have repeated its complaint."""
@@ -194,7 +197,7 @@ def unlogged_periods(histories: Sequence[NodeHistory], witnesses: Witnesses) -> 
 
 
 def stalled_periods(
-    history: NodeHistory, down: Iterable[Absence], too_few: Sequence[Outage], witnesses: Witnesses
+    history: NodeHistory, down: Sequence[Absence], too_few: Sequence[Outage], witnesses: Witnesses
 ) -> Iterator[Absence]:
     """Yield the periods in which a running server complained that its streams had no quorum.
 
@@ -207,14 +210,20 @@ def stalled_periods(
     bounds = sorted(
         (first, *leaders, *(at for each in down if each.node == history.name for at in (each.at, each.until)))
     )
+    ends = sorted(each.at for each in down)
     meta = history.of(EntryKind.NO_META_LEADER)
     for entry in history.of(EntryKind.STALLED):
         before, after = bisect_right(bounds, entry.at), bisect_right(bounds, entry.until)
         begin = max(_last_contact(history.name, entry.at, too_few, witnesses), bounds[max(0, before - 1)])
+        # an estimate does not precede a logged end that is as likely to have come first
+        begin = max((begin, *ends[bisect_right(ends, begin) : bisect_right(ends, min(entry.at, begin + _VAGUE))]))
         recovered = bounds[after] if after < len(bounds) else inf
         is_open = min(recovered, entry.until + _STALL_REPEATS) > last
         until = last if is_open else recovered if recovered - entry.until <= _STALL_REPEATS else entry.until
         is_whole = any(each.at < until - _AT_ONCE and each.until > begin for each in meta)
+        if not is_whole and (elected := witnesses.elections_in(entry.until, until)):
+            # a server that still has its meta leader does not log that it follows a new leader of a stream
+            until, is_open = elected[0][0], False
         yield Absence(Event(begin, EventKind.NO_QUORUM, history.name, is_estimated=True), until, is_open, is_whole)
 
 

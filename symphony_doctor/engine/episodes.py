@@ -18,8 +18,8 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.timeline import DOWN, Absence, Episode, Event, EventKind, Outage, Scope, Timeline
 
-_AFTERMATH: Final = 10.0
-"""Seconds after an episode in which further trouble still belongs to it: one round of elections."""
+_AFTERMATH: Final = 15.0
+"""Seconds after an episode in which elections still belong to it."""
 
 _BEFORE: Final = 60.0
 """Seconds before an absence in which a full disk or a repair counts as its begin."""
@@ -82,11 +82,11 @@ class _Draft(Struct):
 
 def _drafts(absences: Sequence[Absence], outages: Sequence[Outage]) -> list[_Draft]:
     drafts: list[_Draft] = []
+    begins = {each.at for each in absences}
     every: list[Absence | Outage] = [*absences, *outages]
     for each in sorted(every, key=attrgetter("at")):
-        # a node that goes down after all was well again has a cause of its own
-        is_new = isinstance(each, Absence) and each.cause.kind in DOWN
-        if not drafts or each.at > drafts[-1].until + (_SAME if is_new else _AFTERMATH):
+        # a node that is lost after all was well again has a cause of its own
+        if not drafts or each.at > drafts[-1].until + (_SAME if each.at in begins else _AFTERMATH):
             drafts.append(_Draft(each.at, each.until))
         draft = drafts[-1]
         draft.until = max(draft.until, each.until)

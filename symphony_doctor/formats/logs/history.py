@@ -28,8 +28,8 @@ _SAME_RUN: Final = {
 """Seconds within which an equal line extends the previous entry."""
 
 _RECOVERED: Final = frozenset({EntryKind.STARTED, EntryKind.META_LEADER, EntryKind.STREAM_LEADER})
-_ELECTIONS_APART: Final = 0.2
-"""Seconds between two elections that are kept: thousands of streams elect at once."""
+_ELECTIONS: Final = 10
+"""Elections within a second that are kept: thousands of streams elect at once."""
 
 
 class Fact(Struct, frozen=True, gc=False):
@@ -184,7 +184,7 @@ class HistoryBuilder:
             self._open.pop(_STALLED, None)
             if kind is not EntryKind.STREAM_LEADER:
                 self._open.pop(_NO_META_LEADER, None)
-            elif runs and 0 <= at - runs[-1].at < _ELECTIONS_APART:
+            elif len(runs) >= _ELECTIONS and 0 <= at - runs[-_ELECTIONS].at < 1:
                 return
         if (run := self._open.get(fact)) is not None and 0 <= at - run.until <= _SAME_RUN[kind]:
             run.until = at
