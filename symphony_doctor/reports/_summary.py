@@ -161,7 +161,8 @@ def earlier_words(report: Report) -> str:
     is_diagnosis = report.overview.probe is None and report.overview.verified is None
     if timeline is None or not is_diagnosis or any(each.severity > Severity.INFO for each in report.findings):
         return ""
-    worst = worst_incident(timeline)
+    # what still goes on is for the checks to judge
+    worst = worst_incident(each for each in timeline.episodes if not each.is_open)
     return f"At {time_of_day(worst.at)[:5]} {headline_of(worst)}" if worst is not None else ""
 
 

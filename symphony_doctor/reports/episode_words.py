@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Final
 
@@ -114,9 +114,9 @@ def _exact(seconds: float) -> str:
     return " ".join(f"{count} {unit}" for count, unit in parts if count)
 
 
-def worst_incident(timeline: Timeline) -> Episode | None:
+def worst_incident(episodes: Iterable[Episode]) -> Episode | None:
     """Return the episode with the longest outage; without any, the latest unplanned end of a node."""
-    incidents = (each for each in timeline.episodes if each.is_incident)
+    incidents = (each for each in episodes if each.is_incident)
     return max(incidents, key=lambda each: (*(each.seconds_of(scope) for scope in _BY_WEIGHT), each.at), default=None)
 
 

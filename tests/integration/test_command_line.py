@@ -306,10 +306,10 @@ def test_quiet_is_one_line(broken: Path, origin: Path) -> None:
         assert offline(root, "-q").out.count("\n") == 1
 
 
-def test_verbose_lists_every_check(origin: Path) -> None:
-    quiet, verbose = offline(origin), offline(origin, "-v")
-    assert "route-missing" not in quiet.out
-    assert re.search(r"RT002\s+route-missing\s+passed", verbose.out)
+def test_only_debugging_lists_every_check(origin: Path) -> None:
+    assert "route-missing" not in offline(origin, "-v").out
+    for done in (offline(origin, "-vv"), doctor("--debug", "run", *node_options(origin), "--offline", "-v")):
+        assert re.search(r"RT002\s+route-missing\s+passed", done.out)
 
 
 def test_no_colour_in_a_pipe(broken: Path) -> None:
@@ -363,6 +363,8 @@ def test_a_page_is_the_same_in_a_file_and_in_a_pipe(broken: Path, tmp_path: Path
     )
     assert done.status == 1
     times = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9:]{8}|<td class=.number.>[^<]*</td>|[0-9]+ \w+ before this")
+    # the chart ends at the time of the report
+    times = re.compile(rf"{times.pattern}|<p>The last 24 hours.*?</section>", re.DOTALL)
     assert times.sub("", done.out) == times.sub("", file.read_text(encoding="utf-8"))
     assert "CF008" in done.out
     assert done.out.startswith("<!DOCTYPE html>")

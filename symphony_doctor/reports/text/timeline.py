@@ -52,7 +52,7 @@ def timeline_screen(timeline: Timeline, name: str, *, width: int, color: bool, v
     page.blank()
     for line in gap_lines(timeline):
         page.wrap([(f"{line}.", "")], hanging=2)
-    if (worst := worst_incident(timeline)) is None:
+    if (worst := worst_incident(timeline.episodes)) is None:
         is_whole = not any(map(timeline.gaps, timeline.lanes))
         page.wrap([(f"{summary_words(timeline)}.", "bold green" if is_whole else "bold")])
     else:
