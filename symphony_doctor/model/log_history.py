@@ -72,7 +72,7 @@ class HistoryEntry(Struct, frozen=True, gc=False):
 class History(Struct, frozen=True):
     """The entries of a log by time. Those before ``since`` were dropped, because there were too many.
 
-    ``written_at`` is the modification time of the file, which reveals the time zone of its lines.
+    ``written_at`` is the modification time of the file in whole seconds, which reveals the time zone of its lines.
     """
 
     entries: tuple[HistoryEntry, ...] = ()

@@ -29,7 +29,7 @@ def test_progress_is_a_line_a_node_and_is_gone_when_the_report_is_there(tmp_path
         command = (PROGRAM, "run", "--node", tmp_path / "node1", "--timeout", "50s", "-q")
         with on_terminal(*command, size=(200, 24)) as terminal:
             terminal.wait(lambda: shows(terminal.lines, "node1  connecting"))
-            assert shows(terminal.lines, "0 of 1 node ready, at most ")
+            assert shows(terminal.lines, "0 of 1 node done, at most ")
             answer.set()
             terminal.end()
 

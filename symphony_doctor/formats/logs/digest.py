@@ -420,7 +420,7 @@ class LogDigest:
                 if tally.count >= _REPEATS
             ),
             routed_at=self._routed_at(service),
-            history=replace(service.history.result(self._shown), written_at=self._clock.written_at or None),
+            history=replace(service.history.result(self._shown), written_at=self._clock.written_at // 1 or None),
         )
 
     def _repeated(self, concern: Concern, tally: Tally) -> RepeatedLine:
