@@ -94,14 +94,18 @@ def _commands(lab: Lab, accounts: Sequence[str], target: Path) -> dict[str, list
     if program := shutil.which("nats"):
 
         def loop(*words: str) -> list[str]:
-            def again(folder: str) -> str:
-                return f"rm -rf {shlex.quote(folder)}" if words[0] == "account" else "sleep 1"
+            def again(call: tuple[str, ...]) -> str:
+                if words[0] == "account":
+                    return f"rm -rf {shlex.quote(call[-1])}"
+                # a restore stops at the first stream that exists
+                nats = shlex.join(call[: len(start) + 1])
+                return f"sleep 1; {nats} stream ls --names | xargs -r -n 1 {nats} stream rm --force"
 
             start = (program, "--server", ",".join(lab.urls()), "--timeout", "5m", "--creds")
             calls = ((*start, str(lab.credentials_of(it)), "backup", *words, f"{target}/nats/{it}") for it in accounts)
             script = lab.root / f"{words[0]}.sh"
             # the command line gives up during an election, which a busy machine causes
-            lines = (f"{shlex.join(each)} || {{ {again(each[-1])}; {shlex.join(each)}; }}" for each in calls)
+            lines = (f"{shlex.join(each)} || {{ {again(each)}; {shlex.join(each)}; }}" for each in calls)
             script.write_text("\n".join(lines))
             return ["sh", "-e", str(script)]
 
