@@ -32,6 +32,9 @@ from ..remedies.network import pings, port_probes
 _MESSAGE_OVERHEAD = 64
 """Bytes of subject and protocol that a message is assumed to have: ROUTEZ counts only payloads as sent."""
 
+_PING_SECONDS = 30
+"""How often a server pings a route. Values that differ sooner can be late answers from a pause of the network."""
+
 
 def _gaps(cluster: Cluster) -> Iterator[Gap]:
     yield from known(cluster, lambda node: node.routes)[1]
@@ -147,7 +150,7 @@ def route_slow(
         trips = {end.node.name: _round_trip(end.route) for end in pair}
         if min(trips.values()) > most_round_trip:
             expected = f"a round trip of at most {most_round_trip:g} s"
-            is_measured_twice = all(
+            is_measured_twice = seconds_between(cluster) >= _PING_SECONDS and all(
                 most_round_trip < before.get((end.node.name, end.route.remote_id), 0.0) != trips[end.node.name]
                 for end in pair
             )

@@ -83,10 +83,12 @@ def test_rt012_round_trip() -> None:
     assert finding.title == "The route between node1 and node2 has a round trip of 800 ms"
 
 
-@pytest.mark.parametrize(("before", "severity"), [(0.8, Severity.INFO), (0.9, Severity.WARNING)])
-def test_one_slow_measurement_is_no_warning(before: float, severity: Severity) -> None:
-    """After a short pause of the network, the servers report the same value for 30 seconds."""
-    earlier = Seen(between(pooled(), details=connections(before)), "earlier")
+@pytest.mark.parametrize(
+    ("before", "seconds", "severity"), [(0.8, 35, Severity.INFO), (0.9, 5, Severity.INFO), (0.9, 35, Severity.WARNING)]
+)
+def test_one_slow_measurement_is_no_warning(before: float, seconds: int, severity: Severity) -> None:
+    """After a pause of the network, late answers change the value for some seconds, and it then stays for up to 30."""
+    earlier = Seen(replace(between(pooled(), details=connections(before)), observed_at=NOW - seconds), "earlier")
     cluster = replace(between(pooled(), details=connections(0.8)), earlier=earlier)
     assert (only("RT012", cluster).severity or Severity.WARNING) is severity
 
