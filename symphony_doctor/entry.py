@@ -10,6 +10,9 @@ TERMINATED = 143
 _GARBAGE_AFTER = 100_000
 """New objects between two searches for garbage: nearly all that a run makes lives until its end."""
 
+_BLOCKED_AFTER = 0.5
+"""Seconds in which the event loop can act on SIGTERM between two of its steps."""
+
 
 def main() -> None:
     """Import the command line and run it. Work that can hang runs in daemon threads, which do not delay the exit."""
@@ -35,4 +38,24 @@ def main() -> None:
 def _terminate(_number: int, _frame: FrameType | None) -> None:
     """End as an error does, so that what is open is put away; the second time at once."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    raise SystemExit(TERMINATED)
+    # an import is not safe here, and without asyncio there is no loop
+    running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    loop = running_loop() if running_loop else None
+    if loop is None:
+        raise SystemExit(TERMINATED)
+    has_left = False
+
+    def leave(*_: object) -> None:
+        nonlocal has_left
+        if not has_left:
+            has_left = True
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            # all tasks are cancelled at once, and some then fail on a connection that another has closed
+            loop.set_exception_handler(lambda *_: None)
+            raise SystemExit(TERMINATED)
+
+    # Raised at once, it could drop the wakeup of a task, for which asyncio then waits forever, or be swallowed by a
+    # finalizer. The alarm is for a loop that is blocked, as at a prompt.
+    signal.signal(signal.SIGALRM, leave)
+    signal.setitimer(signal.ITIMER_REAL, _BLOCKED_AFTER)
+    loop.call_soon_threadsafe(leave)

@@ -36,6 +36,7 @@ def run_interruptible(work: Coroutine[Any, Any, T]) -> T:
             if interrupted:
                 raise KeyboardInterrupt
             interrupted = True
+            signal.signal(signal.SIGALRM, _give_up)
             signal.setitimer(signal.ITIMER_REAL, _PATIENCE)
             if task is not None:
                 task.cancel()
@@ -44,7 +45,7 @@ def run_interruptible(work: Coroutine[Any, Any, T]) -> T:
         signal.signal(signal.SIGINT, interrupt)
         return await work
 
-    before = signal.signal(signal.SIGALRM, _give_up)
+    before = signal.getsignal(signal.SIGALRM)
     try:
         result = asyncio.run(main())
     except BaseException:
@@ -53,9 +54,11 @@ def run_interruptible(work: Coroutine[Any, Any, T]) -> T:
             raise KeyboardInterrupt from None
         raise
     finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
+        # otherwise the alarm is that of a SIGTERM, which must not get lost
+        if interrupted:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            signal.signal(signal.SIGALRM, before)
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        signal.signal(signal.SIGALRM, before)
     if interrupted:
         raise KeyboardInterrupt
     return result

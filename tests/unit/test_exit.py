@@ -1,4 +1,4 @@
-"""A thread that never returns neither delays the exit of the program nor changes its status."""
+"""Neither a thread that never returns nor the moment of a signal delays the exit or changes its status."""
 
 from __future__ import annotations
 
@@ -53,3 +53,68 @@ def test_the_status_is_kept(statement: str, number: str, status: int) -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
 
     assert (done.returncode, done.stdout) == (status, ""), done.stderr[-500:]
+
+
+TERMINATED_LOOP = """
+import asyncio, os, signal, time
+from symphony_doctor import entry
+from symphony_doctor.cli import main
+from symphony_doctor.console.interrupts import run_interruptible
+
+def terminate():
+    signal.raise_signal(signal.SIGTERM)
+
+async def during_a_wakeup():
+    loop = asyncio.get_running_loop()
+    future, call_soon = loop.create_future(), loop.call_soon
+
+    def interrupted(*arguments, **options):
+        loop.call_soon = call_soon
+        terminate()
+        return call_soon(*arguments, **options)
+
+    def wake():
+        loop.call_soon = interrupted
+        future.set_result(None)
+
+    loop.call_soon(wake)
+    await future
+
+async def during_a_finalizer():
+    class Garbage:
+        def __del__(self):
+            terminate()
+    Garbage()
+
+async def at_a_prompt():
+    terminate()
+    os.read(os.pipe()[0], 1)
+
+async def bystander():
+    try:
+        await asyncio.Event().wait()
+    finally:
+        raise ConnectionError
+
+async def work():
+    _kept = asyncio.create_task(bystander())
+    await asyncio.sleep(0)
+    try:
+        await {moment}()
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.sleep(1)  # longer than the alarm
+        print("put away")
+
+main.run = lambda _arguments: run_interruptible(work())
+entry.main()
+"""
+
+
+@pytest.mark.parametrize("moment", ["during_a_wakeup", "during_a_finalizer", "at_a_prompt"])
+def test_sigterm_ends_the_event_loop_at_any_moment(moment: str) -> None:
+    command = [sys.executable, "-I", "-c", TERMINATED_LOOP.format(moment=moment)]
+
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+
+    assert (done.returncode, done.stdout, done.stderr) == (143, "put away\n", "")
