@@ -30,11 +30,11 @@ _used: set[int] = set()
 class Reservation:
     """Ports that nobody else can bind until they are released."""
 
-    def __init__(self, count: int) -> None:
-        """Bind `count` ports and keep them bound."""
+    def __init__(self, count: int, *, room_above: int = 0) -> None:
+        """Bind `count` ports and keep them bound. Leave out the `room_above` highest, if the range is large enough."""
         self._sockets: list[socket.socket] = []
         try:
-            self._sockets.extend(_bind_one() for _ in range(count))
+            self._sockets.extend(_bind_one(room_above) for _ in range(count))
         except BaseException:
             self.release()
             raise
@@ -58,8 +58,10 @@ class Reservation:
         self.release()
 
 
-def _bind_one() -> socket.socket:
+def _bind_one(room_above: int) -> socket.socket:
     lowest, highest = _range()
+    if highest - room_above - lowest >= _ATTEMPTS:
+        highest -= room_above
     ports = range(lowest, highest + 1)
     unused = [port for port in ports if port not in _used]
     for candidates in (unused, ports):

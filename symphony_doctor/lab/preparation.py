@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from typing import TYPE_CHECKING
 
+from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT
 from symphony_doctor.lab import certificates, layout, startup
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.identity import create_identity, credentials
@@ -15,6 +16,9 @@ from symphony_doctor.lab.state import CREDENTIALS, Keys, LabState, NodeState
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
+
+_ROOM_FOR_JOIN = DEFAULT_ROUTE_PORT - DEFAULT_CLIENT_PORT + 100
+"""`join` chooses route ports this far above the client port. Outside the lab's range, others can take them first."""
 
 
 def prepare(root: Path) -> Path:
@@ -50,7 +54,7 @@ def write(
         certificates.create_authority(root)
     for name, account in (("system", identity.system), ("symphony", identity.symphony)):
         layout.write_private(root / CREDENTIALS / f"{name}.creds", credentials(account, name))
-    with Reservation(0 if addresses else 4 * count) as held:
+    with Reservation(0 if addresses else 4 * count, room_above=_ROOM_FOR_JOIN if count == 1 else 0) as held:
         free = iter(held.ports)
         cluster = tuple(addresses) or tuple(
             NodeAddress(f"node{number}", next(free), next(free), next(free), next(free))
