@@ -212,11 +212,24 @@ def _candidates(text: str) -> Iterator[SecretSpan]:
     yield from _by_form_and_name(text, public)
 
 
+def _tokens(text: str, long: frozenset[bytes], public: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+    """Yield tokens of services, except where a public key in a path or a JWT's signature begins like one by chance."""
+    for start, end in secret_formats.tokens(text, long):
+        at = bisect_right(public, (start, len(text)))
+        signed_to = public[at - 1][1] if at else 0
+        is_signed = end <= signed_to and _SIGNATURE.fullmatch(text, text.rfind(".", 0, signed_to), signed_to)
+        if not is_signed and not nkey.is_public(text[start:end].partition("/")[0]):
+            yield start, end
+
+
+_SIGNATURE: Final = lazy_pattern(r"\.[A-Za-z0-9_-]{86}")
+
+
 def _by_form_and_name(text: str, public: list[tuple[int, int]]) -> Iterator[SecretSpan]:
     long = runs(text.encode("utf-8", "replace"))
     for places, kind in (
         (secret_formats.hashes(text), SecretKind.PASSWORD_HASH),
-        (secret_formats.tokens(text, long), SecretKind.TOKEN),
+        (_tokens(text, long, public), SecretKind.TOKEN),
         (secret_formats.random_runs(text, filter(_may_be_random, long), public), SecretKind.TOKEN),
         (secret_formats.logins(text), SecretKind.PASSWORD),
         (secret_formats.options(text), SecretKind.PASSWORD),

@@ -8,6 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.lab.identity import create_identity
 from tests.secret_scan import scan
 
 SEED = create_seed(Kind.OPERATOR)
@@ -50,6 +51,22 @@ def test_a_secret_is_seen(text: str, expected: tuple[int, str, str]) -> None:
 )
 def test_near_misses(text: str) -> None:
     assert found(text) == set()
+
+
+def test_a_key_in_a_path_can_begin_like_a_token() -> None:
+    """One account in 4,096 begins like a key of Amazon Bedrock."""
+    key = "ABSKBEMRH6ZZ24NTXE3JKGFFVRFBO562UIF23KRGQPNTPBN4WWNHPIUP"
+    assert found(f"/storage/jetstream/{key}/_js_/_meta_") == set()
+    assert found(f"/storage/jetstream/{key[:-1]}A/_js_/_meta_") == {(1, "token", "plain")}
+
+
+@pytest.mark.parametrize("begin", ["r8_", "hf_", "ab-sk-"])
+def test_the_signature_of_a_public_jwt_can_look_like_a_token(begin: str) -> None:
+    signed = create_identity().symphony.jwt.rpartition(".")[0]
+    signature = (begin + "JWveaQ49BBOOLc" * 7)[:86]
+    assert found(f'"{signed}.{signature}"') == set()
+    assert found(f'"{signed}.{signature}-ghp_{"a1" * 18}"') == {(1, "token", "plain")}
+    assert found(f'"{signed}.{"A" * 86}" {signature}') == {(1, "token", "plain")}
 
 
 def test_bytes_that_are_no_text_do_not_end_the_scan() -> None:
