@@ -29,8 +29,9 @@ _RESERVED = 245 * 2**20  # of 256 MB
 _VIEW = "KV_ext_view"
 # Left alone a mirror takes up to 40 s to find its origin; what is silent for longer has none.
 _MIRROR_OLD = 46.0
+_META = "*/_js_/_meta_"
 _TRIES = 8
-"""Attempts at replicas that differ: the restore can leave another stream unhealthy (2.12)."""
+"""Attempts at replicas that differ: the servers can synchronise them."""
 
 _LASTS = 5.0
 """Seconds in which servers synchronise a replica, if they do."""
@@ -146,7 +147,7 @@ async def reserved_memory(lab: LabServers, node: str | None = None) -> MadeFault
 
 
 async def replica_diverged(lab: LabServers, node: str | None = None, *, meta: str = "restored") -> MadeFault:
-    """Restore all nodes except one from an older backup, so that its messages differ.
+    """Restore a bucket from an older backup on all nodes except one, so that its messages differ.
 
     With ``meta`` as ``kept`` the state of the meta group is not restored: the node follows its leader.
     """
@@ -187,20 +188,22 @@ async def _restore_others(lab: LabServers, name: str, owner: AccountKeys, bucket
     # longer log, and repair the stream. With its term, the others elect a leader in a later one, and it cannot win.
     term = next(_store(lab, name).glob(f"*/_js_/{group}/tav.idx"))
     for other in others:
-        _restore(lab, other, keeps_meta=meta == "kept")
+        _restore(lab, other, *([_META] if meta == "kept" else []))
         shutil.copyfile(term, _store(lab, other) / term.relative_to(_store(lab, name)))
+    # its other streams go back too: with Raft logs that differ, they can stay unhealthy, which is a second fault
+    _restore(lab, name, _META, f"*/_js_/{group}", f"{owner.key}/streams/{bucket}")
     await common.start_all(lab, others)
     async with lab.client(owner.name, others[0]) as client:
         await buckets.put(client, f"$KV.{bucket.removeprefix('KV_')}.after", b"restored", within=30.0)
     await lab.start_node(name)
 
 
-def _restore(lab: LabServers, name: str, *, keeps_meta: bool = False) -> None:
-    """Replace the storage of a stopped node with a copy of its backup."""
+def _restore(lab: LabServers, name: str, *kept: str) -> None:
+    """Replace the storage of a stopped node with a copy of its backup, except for the directories that match."""
     storage = lab.node(name).directory / layout.STORAGE
     restored = shutil.copytree(_backup(lab, name), lab.root / f"restored-{name}")
-    if keeps_meta:
-        state = next(_store(lab, name).glob("*/_js_/_meta_"))
+    for pattern in kept:
+        state = next(_store(lab, name).glob(pattern))
         shutil.rmtree(restored / state.relative_to(storage))
         state.rename(restored / state.relative_to(storage))
     shutil.rmtree(storage)
