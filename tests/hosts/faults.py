@@ -9,7 +9,11 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import nats.errors
+
 from symphony_doctor.lab import leadership, sample_data
+from symphony_doctor.lab.attempts import tell_attempt
+from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.faults.routes import wait_until_cut
 from tests.integration.namespaces import OPERATOR
@@ -20,6 +24,8 @@ from .lab import HostLab, lab_of_hosts
 from .machine import SERVICE_USER
 
 PAGE = Path(__file__).parents[2] / "docs" / "access.md"
+
+_ATTEMPTS = 3
 
 ON_ONE_HOST = {"port-clash", "store-shared"}
 """Faults that need two nodes on one host."""
@@ -57,9 +63,20 @@ ANY, FAULTY, SSH, NEVER = "any node", "its node", "`--ssh`", "no"
 
 @contextlib.contextmanager
 def broken(fault: str, folder: Path) -> Iterator[tuple[HostLab, MadeFault]]:
-    """Give a cluster with a fault."""
-    with lab_of_hosts(folder, FAULTS[fault].size, tls=FAULTS[fault].tls, monitoring=True) as lab:
-        yield lab, asyncio.run(_make(lab, fault))
+    """Give a cluster with a fault. If the servers thwart the fault, it gets new hosts."""
+    for attempt in range(1, _ATTEMPTS + 1):
+        place = folder / str(attempt)
+        place.mkdir()
+        with lab_of_hosts(place, FAULTS[fault].size, tls=FAULTS[fault].tls, monitoring=True) as lab:
+            try:
+                made = asyncio.run(_make(lab, fault))
+            except (LabError, nats.errors.Error) as error:
+                if attempt == _ATTEMPTS:
+                    raise
+                tell_attempt(attempt, error)
+                continue
+            yield lab, made
+            return
 
 
 async def _make(lab: HostLab, fault: str) -> MadeFault:

@@ -17,9 +17,11 @@ from symphony_doctor.lab.faults.common import MadeFault
 
 from .program import PROGRAM, call
 
-__all__ = ["MODES", "PROGRAM", "Doctor"]
+__all__ = ["MODES", "PROGRAM", "Doctor", "StartBroken"]
 
 MODES = ("both", "nats", "files")
+
+StartBroken = Callable[..., tuple[Lab, MadeFault]]
 
 
 class Doctor:
@@ -79,7 +81,7 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Lab]]:
 
 
 @pytest.fixture
-def start_broken(start: Callable[..., Lab]) -> Callable[..., tuple[Lab, MadeFault]]:
+def start_broken(start: Callable[..., Lab]) -> StartBroken:
     """Return a function that starts a lab with a fault. If the servers thwart the fault, it gets a new lab."""
 
     def begin(fault: str, nodes: int = 3, *, tls: bool = False, **options: str) -> tuple[Lab, MadeFault]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import json
 import re
@@ -20,7 +19,7 @@ from symphony_doctor.formats.nats import nkey
 from symphony_doctor.lab.cluster import Lab
 
 from .bundling import collect, unpacked
-from .conftest import MODES, PROGRAM, Doctor
+from .conftest import MODES, PROGRAM, Doctor, StartBroken
 
 pytestmark = pytest.mark.cluster
 
@@ -46,10 +45,9 @@ def roots(report: dict[str, Any]) -> set[tuple[str, str]]:
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_bundle_gives_the_verdict_of_the_run_that_made_it(
-    fault: str, start: Callable[..., Lab], tmp_path: Path
+    fault: str, start_broken: StartBroken, tmp_path: Path
 ) -> None:
-    lab = start()
-    asyncio.run(lab.break_(fault))
+    lab, _ = start_broken(fault)
     doctor = Doctor(lab)
     for mode in MODES:
         path = tmp_path / f"{mode}.tar.gz"
@@ -67,10 +65,9 @@ def test_a_bundle_gives_the_verdict_of_the_run_that_made_it(
     [("wizard-per-node", "ID004"), ("missing-jwt", "AC001"), ("missing-stream-directory", "JS002")],
 )
 def test_bundles_of_single_nodes_show_what_differs_between_them(
-    fault: str, code: str, start: Callable[..., Lab], tmp_path: Path
+    fault: str, code: str, start_broken: StartBroken, tmp_path: Path
 ) -> None:
-    lab = start()
-    asyncio.run(lab.break_(fault))
+    lab, _ = start_broken(fault)
     doctor = Doctor(lab)
     arguments = []
     for node in lab.nodes:
@@ -92,10 +89,9 @@ def test_bundles_of_single_nodes_show_what_differs_between_them(
         assert problems(joined) == problems(together)
 
 
-def test_a_node_that_shows_the_wizard_is_judged_alone(start: Callable[..., Lab], tmp_path: Path) -> None:
+def test_a_node_that_shows_the_wizard_is_judged_alone(start_broken: StartBroken, tmp_path: Path) -> None:
     """It has no nats.config that tells its host: with no other node given, it is here."""
-    lab = start()
-    asyncio.run(lab.break_("wizard-showing"))
+    lab, _ = start_broken("wizard-showing")
     node = next(each.directory for each in lab.nodes if not (each.directory / "nats.config").exists())
     path = tmp_path / "b.tar.gz"
     collect(path, "--node", str(node))

@@ -20,7 +20,7 @@ from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.model.command import EXPORT_CREDENTIALS
 
-from .conftest import Doctor
+from .conftest import Doctor, StartBroken
 from .test_faults import roots
 
 NATS = shutil.which("nats", path=f"/usr/local/bin{os.pathsep}{os.environ.get('PATH', '')}")
@@ -77,9 +77,8 @@ def name_of(lab: Lab, broken: MadeFault) -> str:
     return next(account.name for account in lab.keys.users if account.key == broken.account)
 
 
-def test_js001_scale_up(start: Callable[..., Lab], tmp_path: Path) -> None:
-    lab = start(nodes=3)
-    broken = asyncio.run(lab.break_("r1-bucket"))
+def test_js001_scale_up(start_broken: StartBroken, tmp_path: Path) -> None:
+    lab, broken = start_broken("r1-bucket")
     commands = printed(Doctor(lab).run("both")[1], "JS001", "Scale to ")
     assert without_access(commands) == ["nats kv edit ext_legacy --replicas 3"]
     paste(lab, commands, lab.credentials_of(name_of(lab, broken)), tmp_path)
@@ -115,9 +114,8 @@ def test_js001_scale_up_plain_streams_whatever_they_are_called(start: Callable[.
     gone(lab)
 
 
-def test_js003_send_the_configuration_again(start: Callable[..., Lab], tmp_path: Path) -> None:
-    lab = start(nodes=3)
-    broken = asyncio.run(lab.break_("absent-replica"))
+def test_js003_send_the_configuration_again(start_broken: StartBroken, tmp_path: Path) -> None:
+    lab, broken = start_broken("absent-replica")
     commands = printed(Doctor(lab).run("both")[1], "JS003", "Reapply the stream configuration")
     paste(lab, commands, lab.credentials_of(name_of(lab, broken)), tmp_path)
     gone(lab)

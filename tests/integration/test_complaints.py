@@ -15,7 +15,7 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 
-from .conftest import Doctor, call
+from .conftest import Doctor, StartBroken, call
 
 pytestmark = pytest.mark.cluster
 
@@ -103,10 +103,9 @@ def test_sv015_fault_consumer_of_a_missing_stream(start: Callable[..., Lab]) -> 
     until(doctor, "nats", "SV015", lambda found: not found)
 
 
-def test_the_replicas_of_a_node_that_is_cut_off_are_one_finding(start: Callable[..., Lab]) -> None:
+def test_the_replicas_of_a_node_that_is_cut_off_are_one_finding(start_broken: StartBroken) -> None:
     """The checks of routes, which know the cause, do not run."""
-    lab = start()
-    asyncio.run(lab.break_("route-password", "node3"))
+    lab, _ = start_broken("route-password", node="node3")
     summary, *single = until(Doctor(lab), "nats", "JS003", lambda found: len(found) > 3, "--select", "JS003")
     assert summary["is_summary"]
     assert summary["title"].startswith(f"{len(single)} streams lack a current replica on node3")

@@ -15,6 +15,7 @@ import pytest
 from symphony_doctor.lab.cluster import Lab
 from tests.how_to import Documented
 
+from .conftest import StartBroken
 from .containers import CAN_RUN, COMPOSE, WHY, Daemon, daemon, paste
 from .images import IMAGE
 from .kubernetes import wait
@@ -207,11 +208,10 @@ def serve(docker: Daemon, origin: Path, folder: Path, mounts: Mapping[str, tuple
 
 
 def test_an_identity_is_repaired_while_containers_are_stopped(
-    docker: Daemon, start: Callable[..., Lab], tmp_path: Path
+    docker: Daemon, start_broken: StartBroken, tmp_path: Path
 ) -> None:
     """The files of a stopped container are those of its volumes."""
-    lab = start()
-    asyncio.run(lab.break_("operator-differs"))
+    lab, _ = start_broken("operator-differs")
     asyncio.run(lab.stop())
     serve(docker, lab.root, tmp_path, {name: (f"{tmp_path / name}:/opt/symphony",) for name in NODES})
     before = (tmp_path / "node2" / "nats.config").read_text()

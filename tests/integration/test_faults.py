@@ -14,7 +14,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import MadeFault
 
 from .bundling import said_by_a_bundle
-from .conftest import MODES, Doctor
+from .conftest import MODES, Doctor, StartBroken
 
 pytestmark = pytest.mark.cluster
 
@@ -135,7 +135,7 @@ def roots(report: dict[str, Any]) -> list[tuple[str, str, tuple[str, ...], str]]
 
 
 @pytest.mark.parametrize("fault", EXPECTED)
-def test_fault(fault: str, start_broken: Callable[..., tuple[Lab, MadeFault]], tmp_path: Path) -> None:
+def test_fault(fault: str, start_broken: StartBroken, tmp_path: Path) -> None:
     expected = EXPECTED[fault]
     lab, broken = start_broken(fault, expected.size, tls=expected.tls)
     for mode in MODES:

@@ -31,16 +31,15 @@ from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.repair_access import repair_access_of
 
-from .conftest import PROGRAM
+from .conftest import PROGRAM, StartBroken
 from .fixing import Repairer, snapshot, stream_config, update_stream
 
 pytestmark = pytest.mark.cluster
 
 
-def test_set_replicas_repairs_undoes_and_changes_nothing_else(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_set_replicas_repairs_undoes_and_changes_nothing_else(start_broken: StartBroken) -> None:
+    lab, broken = start_broken("r1-bucket")
     doctor = Repairer(lab)
-    broken = asyncio.run(lab.break_("r1-bucket"))
     assert broken.stream is not None
     before = stream_config(lab, "alice", broken.stream)
 
@@ -148,10 +147,9 @@ def test_many_streams_are_scaled_in_two_runs_where_the_first_is_interrupted(star
     assert {stream_config(lab, "alice", name)["num_replicas"] for name in names} == {3}
 
 
-def test_a_temporary_signing_key_stands_in_for_credentials_and_is_removed(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_a_temporary_signing_key_stands_in_for_credentials_and_is_removed(start_broken: StartBroken) -> None:
+    lab, broken = start_broken("r1-bucket")
     doctor = Repairer(lab)
-    broken = asyncio.run(lab.break_("r1-bucket"))
     assert broken.account is not None
     assert broken.stream is not None
     assert "--temporary-keys" in doctor.fix("--yes").stdout, "it is used only where it is asked for"
@@ -177,10 +175,9 @@ def test_a_temporary_signing_key_stands_in_for_credentials_and_is_removed(start:
     assert doctor.roots() == []
 
 
-def test_resubmit_brings_an_absent_replica_back(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_resubmit_brings_an_absent_replica_back(start_broken: StartBroken) -> None:
+    lab, broken = start_broken("absent-replica")
     doctor = Repairer(lab)
-    broken = asyncio.run(lab.break_("absent-replica"))
     assert broken.stream is not None
     before = stream_config(lab, "dave", broken.stream)
     done = doctor.fix("--yes", *doctor.creds("dave"))
@@ -224,14 +221,13 @@ def test_push_writes_every_resolvers_file_again(start: Callable[..., Lab], fault
     ],
 )
 def test_config_set_edits_one_key_and_keeps_the_file(
-    start: Callable[..., Lab],
+    start_broken: StartBroken,
     fault: str,
     code: str,
     restart: bool,  # noqa: FBT001 - a parameter of the test
 ) -> None:
-    lab = start()
+    lab, _ = start_broken(fault)
     doctor = Repairer(lab)
-    asyncio.run(lab.break_(fault))
     node = lab.node("node2")
     path = node.directory / ("symphony.config" if code == "CF008" else "nats.config")
     if path.name == "nats.config":
@@ -269,10 +265,9 @@ def test_config_set_edits_one_key_and_keeps_the_file(
     assert [entry["phase"] for entry in doctor.entries()][-1] == "undone"
 
 
-def test_a_secret_is_copied_and_never_shown(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_a_secret_is_copied_and_never_shown(start_broken: StartBroken) -> None:
+    lab, _ = start_broken("config-drift", key="oidc.clientsecret")
     doctor = Repairer(lab)
-    asyncio.run(lab.break_("config-drift", key="oidc.clientsecret"))
     right = json.loads((lab.node("node1").directory / "symphony.config").read_text())["oidc"]["clientsecret"]
     done = doctor.fix("--yes")
     assert done.returncode == 0, done.stdout + done.stderr
@@ -284,10 +279,9 @@ def test_a_secret_is_copied_and_never_shown(start: Callable[..., Lab]) -> None:
     assert right not in shown
 
 
-def test_a_saved_report_is_repaired_only_as_far_as_it_still_holds(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_a_saved_report_is_repaired_only_as_far_as_it_still_holds(start_broken: StartBroken) -> None:
+    lab, _ = start_broken("config-drift")
     doctor = Repairer(lab)
-    asyncio.run(lab.break_("config-drift"))
     asyncio.run(lab.break_("missing-jwt"))
     saved = lab.root / "report.json"
     assert doctor.call("run", *doctor.arguments("both"), "--format", "json", "--output", saved).returncode == 1
@@ -301,21 +295,19 @@ def test_a_saved_report_is_repaired_only_as_far_as_it_still_holds(start: Callabl
     assert doctor.roots() == ["RT005"]
 
 
-def test_run_with_fix_prints_the_document_alone_on_standard_output(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_run_with_fix_prints_the_document_alone_on_standard_output(start_broken: StartBroken) -> None:
+    lab, _ = start_broken("missing-jwt")
     doctor = Repairer(lab)
-    asyncio.run(lab.break_("missing-jwt"))
     done = doctor.call("run", *doctor.arguments("both"), "--fix", "--yes", "--format", "json")
     report = json.loads(done.stdout)
     assert (done.returncode, [finding["title"] for finding in report["findings"]]) == (0, []), done.stderr
     assert "Push the JWT" in done.stderr
 
 
-def test_a_cluster_with_tls_is_repaired_by_way_of_its_authority(start: Callable[..., Lab]) -> None:
+def test_a_cluster_with_tls_is_repaired_by_way_of_its_authority(start_broken: StartBroken) -> None:
     """The authority that the servers are verified by for the diagnosis is that of the repair as well."""
-    lab = start(tls=True)
+    lab, _ = start_broken("r1-bucket", tls=True)
     doctor = Repairer(lab)
-    asyncio.run(lab.break_("r1-bucket"))
     done = doctor.fix(*doctor.creds("alice"), "--yes")
     assert (done.returncode, " fixed: Scale" in done.stdout) == (0, True), done.stdout + done.stderr
     assert doctor.until_healthy() == []

@@ -12,6 +12,7 @@ import pytest
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 
+from .conftest import StartBroken
 from .fixing import Repairer
 
 pytestmark = pytest.mark.cluster
@@ -83,10 +84,9 @@ def test_a_ghost_is_removed_by_its_own_confirmation_and_a_live_peer_never(
     assert "no step that can be undone" in doctor.undo().stderr
 
 
-def test_a_quorum_that_is_lost_for_good_is_forced_and_only_then(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_a_quorum_that_is_lost_for_good_is_forced_and_only_then(start_broken: StartBroken) -> None:
+    lab, _ = start_broken("quorum-lost")
     doctor = Repairer(lab)
-    asyncio.run(lab.break_("quorum-lost"))
     survivor = lab.node("node1")
     arguments = ["--node", str(survivor.directory), "--creds", str(lab.system_credentials), "--yes", "--timeout", "3s"]
     sure = ["--yes-destructive", "symphony-cluster"]

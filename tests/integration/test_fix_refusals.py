@@ -15,7 +15,7 @@ import pytest
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.remedies.lock import locked
 
-from .conftest import PROGRAM
+from .conftest import PROGRAM, StartBroken
 from .cutting import Cutter
 from .fixing import Killer, Repairer, journal_text, leader_of, stream_config, update_stream
 
@@ -48,10 +48,9 @@ def test_nothing_touches_replicas_while_the_quorum_is_at_risk_or_lost(start: Cal
     assert not doctor.journal.exists()
 
 
-def test_nothing_but_the_identity_is_repaired_while_identities_differ(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_nothing_but_the_identity_is_repaired_while_identities_differ(start_broken: StartBroken) -> None:
+    lab, _ = start_broken("config-drift", node="node3")
     doctor = Repairer(lab)
-    asyncio.run(lab.break_("config-drift", "node3"))
     asyncio.run(lab.break_("operator-differs"))
     before = (lab.node("node3").directory / "symphony.config").read_bytes()
     done = doctor.fix("--yes")
@@ -114,10 +113,9 @@ def test_a_step_is_refused_where_the_cluster_changed_since_the_evidence(start: C
     assert "symphony-changed" not in path.read_text()
 
 
-def test_a_lock_that_another_doctor_holds_says_who(start: Callable[..., Lab]) -> None:
-    lab = start()
+def test_a_lock_that_another_doctor_holds_says_who(start_broken: StartBroken) -> None:
+    lab, _ = start_broken("config-drift")
     doctor = Repairer(lab)
-    asyncio.run(lab.break_("config-drift"))
     before = (lab.node("node2").directory / "symphony.config").read_bytes()
     doctor.journal.mkdir()
     for folder in (doctor.journal, lab.node("node2").directory):

@@ -12,7 +12,7 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 
-from .conftest import MODES, Doctor
+from .conftest import MODES, Doctor, StartBroken
 from .program import PROGRAM, doctor
 
 pytestmark = pytest.mark.cluster
@@ -61,10 +61,9 @@ def test_wait_from_the_very_start(nodes: int, start: Callable[..., Lab]) -> None
     assert (waiting.returncode, above) == (0, []), err
 
 
-def test_wait_that_is_over(start: Callable[..., Lab]) -> None:
+def test_wait_that_is_over(start_broken: StartBroken) -> None:
     """--wait on a cluster that stays broken ends with what is found when the time is over."""
-    lab = start(nodes=3)
-    asyncio.run(lab.break_("missing-route"))
+    lab, _ = start_broken("missing-route")
     asyncio.run(lab.stop_node("node1"))
     done = doctor("run", *Doctor(lab).arguments("both"), "--wait", "4s", "--format", "json", counts_waits=True)
     assert done.status == 1

@@ -17,7 +17,7 @@ from symphony_doctor.lab import layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 
-from .conftest import PROGRAM, Doctor
+from .conftest import PROGRAM, Doctor, StartBroken
 
 pytestmark = pytest.mark.cluster
 
@@ -96,11 +96,10 @@ def test_lg001_near_miss_slow_start(start: Callable[..., Lab]) -> None:
         assert statuses(doctor.run(mode)[1]) == dict.fromkeys(CODES, "passed")
 
 
-def test_lg001_fault_quorum_lost_for_good(start: Callable[..., Lab]) -> None:
+def test_lg001_fault_quorum_lost_for_good(start_broken: StartBroken) -> None:
     """Two of three nodes are killed: the third goes on saying that its streams have no quorum."""
-    lab = start(nodes=3)
+    lab, _ = start_broken("quorum-lost")
     doctor = Doctor(lab)
-    asyncio.run(lab.break_("quorum-lost"))
     report = until_found(doctor, "files", "LG001", "node1", within=150)
     (finding,) = found(report, "LG001")
     assert (finding["nodes"], finding["severity"], finding["cause"]) == (["node1"], "warning", None)
@@ -111,11 +110,10 @@ def test_lg001_fault_quorum_lost_for_good(start: Callable[..., Lab]) -> None:
     assert finding["cause"].startswith("QU001")
 
 
-def test_lg004_fault_cluster_name(start: Callable[..., Lab], tmp_path: Path) -> None:
+def test_lg004_fault_cluster_name(start_broken: StartBroken, tmp_path: Path) -> None:
     """A node calls the cluster by another name: all refuse its routes, and say so until it is repaired."""
-    lab = start(nodes=3)
+    lab, _ = start_broken("cluster-name", node="node2")
     doctor = Doctor(lab)
-    asyncio.run(lab.break_("cluster-name", "node2"))
     report = until_found(doctor, "both", "LG004", "node1", "node2", "node3", within=120)
     (finding,) = found(report, "LG004")
     assert finding["nodes"] == ["node1", "node2", "node3"]

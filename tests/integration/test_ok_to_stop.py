@@ -22,7 +22,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
-from .conftest import PROGRAM, Doctor
+from .conftest import PROGRAM, Doctor, StartBroken
 
 pytestmark = pytest.mark.cluster
 
@@ -68,10 +68,9 @@ async def unavailable(lab: Lab, every: set[Key]) -> set[Key]:
     return lost
 
 
-def test_it_is_right_about_every_node(start: Callable[..., Lab]) -> None:
+def test_it_is_right_about_every_node(start_broken: StartBroken) -> None:
     """A bucket has one replica: its node may not stop, the others may."""
-    lab = start(nodes=3)
-    asyncio.run(lab.break_("r1-bucket"))
+    lab, _ = start_broken("r1-bucket")
     names = {account.key: account.name for account in lab.keys.users}
     for node in ("node1", "node2", "node3"):
         status, said = asked(lab, node)

@@ -15,7 +15,7 @@ import pytest
 from symphony_doctor.lab import helpers, layout
 from symphony_doctor.lab.cluster import Lab
 
-from .conftest import Doctor
+from .conftest import Doctor, StartBroken
 
 pytestmark = pytest.mark.cluster
 
@@ -28,20 +28,18 @@ def status_of(report: dict[str, Any], code: str) -> tuple[str, str]:
     return next((each["status"], each["reason"]) for each in report["checks"] if each["code"] == code)
 
 
-def test_cf005_fault_long_interval(start: Callable[..., Lab]) -> None:
+def test_cf005_fault_long_interval(start_broken: StartBroken) -> None:
     """A resolver interval of 10 minutes on one node is worth knowing, and nothing else is reported."""
-    lab = start(nodes=3)
-    asyncio.run(lab.break_("resolver-interval"))
+    lab, _ = start_broken("resolver-interval")
     for mode in ("both", "files"):
         status, report = Doctor(lab).run(mode)
         assert (status, found(report, "CF005")) == (0, [("info", ("node2",))])
         assert len(report["findings"]) == 1
 
 
-def test_js011_fault_more_replicas_than_the_size_asks_for(start: Callable[..., Lab]) -> None:
+def test_js011_fault_more_replicas_than_the_size_asks_for(start_broken: StartBroken) -> None:
     """Of four nodes each holds a replica, where three are asked for."""
-    lab = start(nodes=4)
-    broken = asyncio.run(lab.break_("extra-replicas"))
+    lab, broken = start_broken("extra-replicas", nodes=4)
     for mode in ("both", "nats", "files"):
         _, report = Doctor(lab).run(mode)
         assert found(report, "JS011") == [("info", broken.nodes)]
@@ -67,10 +65,9 @@ def test_ex001_fault_wrong_replica_count(start: Callable[..., Lab]) -> None:
         assert (status, found(report, "EX001")) == (0, [("warning", ("node1", "node2", "node3"))])
 
 
-def test_id007_fault_the_wizard_ran_on_a_node_whose_files_are_not_read(start: Callable[..., Lab]) -> None:
+def test_id007_fault_the_wizard_ran_on_a_node_whose_files_are_not_read(start_broken: StartBroken) -> None:
     """With the files of node1 alone, node2 rejects a user from node1's seed."""
-    lab = start(nodes=3)
-    asyncio.run(lab.break_("wizard-per-node", "node2"))
+    lab, _ = start_broken("wizard-per-node", node="node2")
     status, report = Doctor(lab).run_with("--node", str(lab.node("node1").directory), "--timeout", "10s")
     assert (status, found(report, "ID007")) == (1, [("critical", ("node2",))])
 
@@ -92,10 +89,9 @@ def test_without_credentials_the_service_is_not_asked(start: Callable[..., Lab])
     assert "a second --creds" in status_of(report, "EX001")[1]
 
 
-def test_ac001_fault_after_a_reload(start: Callable[..., Lab]) -> None:
+def test_ac001_fault_after_a_reload(start_broken: StartBroken) -> None:
     """A JWT that is missing on a node that was reloaded is explained by the reload."""
-    lab = start(nodes=3)
-    asyncio.run(lab.break_("reloaded"))
+    lab, _ = start_broken("reloaded")
     asyncio.run(lab.break_("missing-jwt"))
     _, report = Doctor(lab).run("both")
     roots = [each["code"] for each in report["findings"] if each["cause"] is None]

@@ -18,7 +18,7 @@ from symphony_doctor.lab.faults import common
 from tests.how_to import Documented
 from tests.untidy.reading import eventually
 
-from .conftest import PROGRAM, Doctor
+from .conftest import PROGRAM, Doctor, StartBroken
 from .program import doctor as call
 
 pytestmark = pytest.mark.cluster
@@ -113,10 +113,9 @@ def test_yes_does_not_confirm_the_loss_of_a_dead_node(four: Lab) -> None:
 
 
 @needs_nats
-def test_js007_fault_goes_with_the_command_that_is_given(start: Callable[..., Lab]) -> None:
+def test_js007_fault_goes_with_the_command_that_is_given(start_broken: StartBroken) -> None:
     """The command of the finding, run by the real nats CLI, removes the ghost, and the finding is gone."""
-    lab = start(nodes=4)
-    asyncio.run(lab.break_("ghost-peer"))
+    lab, _ = start_broken("ghost-peer", nodes=4)
     doctor = Doctor(lab)
     _, report = doctor.run("both")
     assert roots(report) == ["JS007"]
@@ -151,10 +150,9 @@ def test_rt005_fault_route_to_a_removed_node(start: Callable[..., Lab]) -> None:
     assert (stale["nodes"], stale["subject"]["name"]) == (["node2"], f"127.0.0.1:{gone}")
 
 
-def test_js007_absent_while_the_routes_still_list_the_node(start: Callable[..., Lab]) -> None:
+def test_js007_absent_while_the_routes_still_list_the_node(start_broken: StartBroken) -> None:
     """A node that is down and that the others are configured with is down, and no ghost."""
-    lab = start(nodes=4)
-    asyncio.run(lab.break_("dead-node", "node4"))
+    lab, _ = start_broken("dead-node", nodes=4, node="node4")
     lab.state.nodes = [state for state in lab.state.nodes if state.address.name != "node4"]
     for mode in ("both", "nats"):
         _, report = Doctor(lab).run(mode)

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.lab.faults.common import MadeFault
 
-from .conftest import Doctor
+from .conftest import Doctor, StartBroken
 
 pytestmark = pytest.mark.cluster
 
@@ -33,7 +31,7 @@ async def copies(lab: Lab, account: str, stream: str) -> set[tuple[int, int]]:
     return {(state["messages"], state["last_seq"]) for state in states} if len(states) == 3 else set()
 
 
-def test_js003_refill_makes_the_copies_the_same(start_broken: Callable[..., tuple[Lab, MadeFault]]) -> None:
+def test_js003_refill_makes_the_copies_the_same(start_broken: StartBroken) -> None:
     """JS016 is the cause, JS003 names the replica. To scale to 1 replica and back heals it without a restart."""
     lab, broken = start_broken("replica-diverged", meta="kept")
     assert broken.stream is not None

@@ -19,6 +19,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.remedies.lock import locked
 
 from .bundling import unpacked
+from .conftest import StartBroken
 from .live_nodes import assert_seen_whole
 from .program import PROGRAM, Done, doctor, listing
 from .sshd import CAN_SUDO, SSH, SSHD, USER, WHY, Host, children_named, host, key, relay
@@ -361,9 +362,8 @@ def test_a_user_who_needs_sudo_reads_repairs_restarts_and_puts_back(
     assert put_back == broken
 
 
-def test_two_doctors_do_not_repair_the_same_hosts_at_once(remote: Host, start: Callable[..., Lab]) -> None:
-    lab = start()
-    asyncio.run(lab.break_("cluster-name"))
+def test_two_doctors_do_not_repair_the_same_hosts_at_once(remote: Host, start_broken: StartBroken) -> None:
+    lab, _ = start_broken("cluster-name")
     broken = configuration(lab)
     urls = [part for node in lab.nodes for part in ("--node", remote.url(node.directory))]
 

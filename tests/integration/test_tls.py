@@ -25,7 +25,7 @@ from symphony_doctor.lab import certificates, startup
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 
-from .conftest import PROGRAM, Doctor
+from .conftest import PROGRAM, Doctor, StartBroken
 from .test_faults import above_info, roots
 
 pytestmark = pytest.mark.cluster
@@ -158,10 +158,9 @@ def test_sv003_fault_websocket_port(start: Callable[..., Lab]) -> None:
         assert "The WebSocket port uses it" in report["findings"][0]["detail"], mode
 
 
-def test_sv003_near_miss_renewed_and_loaded(start: Callable[..., Lab]) -> None:
+def test_sv003_near_miss_renewed_and_loaded(start_broken: StartBroken) -> None:
     """After the certificate was renewed and the server restarted nothing is left of the finding."""
-    lab = start(nodes=3, tls=True)
-    broken = asyncio.run(lab.break_("certificate-expiring"))
+    lab, broken = start_broken("certificate-expiring", tls=True)
     now = datetime.now(UTC)
     certificates.write_certificate(
         lab.root, broken.nodes[0], not_before=now - timedelta(hours=1), not_after=now + timedelta(days=31, hours=1)
