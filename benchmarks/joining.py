@@ -20,6 +20,7 @@ from benchmarks.live import filled
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
+from tests.background import end
 
 ACCOUNTS = 100
 STREAMS = 10
@@ -54,8 +55,7 @@ async def _writing(lab: Lab) -> AsyncIterator[list[float]]:
             while len(pauses) == count:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
     finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        await end(task)
 
 
 async def _doctor(*words: str | Path) -> str:

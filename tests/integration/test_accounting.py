@@ -22,6 +22,7 @@ from nats.aio.msg import Msg
 
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
+from tests.background import end
 from tests.remedies.hosts import find_nats
 
 from .conftest import Doctor
@@ -202,8 +203,7 @@ async def repeating(step: Callable[[], Awaitable[object]]) -> AsyncIterator[None
     try:
         yield
     finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        await end(task)
 
 
 def writing(tenant: Tenant, subject: str) -> AbstractAsyncContextManager[None]:

@@ -25,6 +25,7 @@ from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress
 from symphony_doctor.lab.ports import Reservation
+from tests.background import end
 from tests.healing.trial import fix
 from tests.integration.servers import NEWEST, server_of
 from tests.joining import instance
@@ -134,7 +135,7 @@ def test_js016_fault_a_default_run_names_the_short_copy_of_a_busy_bucket(start: 
             try:
                 return await asyncio.to_thread(eventually, lambda: with_code(diagnose(lab), "JS016"), "no finding")
             finally:
-                writer.cancel()
+                await end(writer)
 
     assert [each["title"] for each in asyncio.run(scenario())] == ["Stream KEYS lacks messages on node3"]
 
@@ -322,8 +323,7 @@ def test_js016_absent_and_dl005_absent_while_clients_write_and_remove(version: s
             await asyncio.sleep(3)
             await lab.stop_node("node2", kill=True)
             await lab.stop_node("node1")
-            for each in writers:
-                each.cancel()
+            await end(*writers)
         return [*reports, await asyncio.to_thread(diagnose, lab)]
 
     found = [each for report in asyncio.run(scenario()) for each in report["findings"]]

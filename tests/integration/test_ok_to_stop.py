@@ -21,6 +21,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
+from tests.background import end
 
 from .conftest import PROGRAM, Doctor, StartBroken
 
@@ -163,8 +164,8 @@ def test_a_busy_cluster_may_lose_any_node(start: Callable[..., Lab]) -> None:
 
             writer = asyncio.create_task(write())
             answers = [await asyncio.to_thread(asked, lab, node.name) for node in lab.nodes]
-            assert writer.cancel()
-            await asyncio.gather(writer, return_exceptions=True)
+            assert not writer.done()
+            await end(writer)
             return answers
 
     answers = asyncio.run(scenario())

@@ -13,6 +13,7 @@ from nats.errors import TimeoutError as LateError
 
 from symphony_doctor.lab import leadership
 from symphony_doctor.lab.cluster import Lab
+from tests.background import end
 
 from .conftest import Doctor
 
@@ -67,7 +68,7 @@ def test_sv014_near_miss_changes_that_are_applied(start: Callable[..., Lab]) -> 
     async def take_snapshot() -> str:
         creating = asyncio.create_task(create(lab, *(f"new{number}" for number in range(1000))))
         _, report = await asyncio.to_thread(Doctor(lab).run, "nats")
-        creating.cancel()
+        await end(creating)
         return next(str(check["status"]) for check in report["checks"] if check["code"] == "SV014")
 
     assert asyncio.run(take_snapshot()) == "passed"

@@ -16,6 +16,7 @@ import nats.errors
 from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
+from tests.background import end
 from tests.integration.namespaces import Hosts, hosts
 
 from .plan import NODES, Action
@@ -98,9 +99,7 @@ async def _run(root: Path, network: Hosts, incidents: list[list[Action]], server
                 await _act(lab, network, action, cut)
             await clients.wait_for_calm()
         record = {"began": began, "ended": time.time(), "incidents": done, "acknowledged": clients.acknowledged}
-        for each in writers:
-            each.cancel()
-        await asyncio.gather(*writers, return_exceptions=True)
+        await end(*writers)
         return record
 
 
