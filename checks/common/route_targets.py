@@ -15,6 +15,9 @@ from symphony_doctor.api import (
     is_address,
 )
 
+_REFUSED_WITHIN = 2.0
+"""Seconds in which a busy server reads that its route was refused."""
+
 
 def wrong_routes(cluster: Cluster, node: Node) -> tuple[list[ConfiguredRoute], list[str]]:
     """Return a node's routes that lead to no node, and the nodes that it has no route to."""
@@ -61,8 +64,17 @@ def address_of(cluster: Cluster, name: str) -> str | None:
 
 
 def are_connected(one: Node, other: Node) -> bool:
-    """Return whether either server reports a route to the other."""
-    return bool(_routes(one, other) or _routes(other, one))
+    """Return whether either server reports a route to the other, and the other has not refused it."""
+    return _has_route(one, other) or _has_route(other, one)
+
+
+def _has_route(one: Node, other: Node) -> bool:
+    # a server lists a route from the greeting on, also while the other end's refusal of its login is on the way
+    may_be_refused = isinstance(other.routes, Seen) and not _routes(other, one)
+    return any(
+        not may_be_refused or not route.details or any(each.age >= _REFUSED_WITHIN for each in route.details)
+        for route in _routes(one, other)
+    )
 
 
 def is_dialled(one: Node, other: Node) -> bool:

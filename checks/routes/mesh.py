@@ -54,7 +54,8 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
     groups with a leader on one of them lose the other.
 
     How it is seen: the doctor compares ROUTEZ of each running server with the list of running servers. A route exists
-    if one side reports it. A node that has lost all others is one finding.
+    if one side reports it. A route younger than 2 s that the other side lacks does not count: it may be refused. A node
+    that has lost all others is one finding.
 
     What else it could be: a server that started a few seconds ago. The doctor asks it a second time; use --wait to
     check again later. A server that greets but does not respond is not reported: it may be starting or stopping.

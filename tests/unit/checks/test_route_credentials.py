@@ -7,7 +7,7 @@ from pathlib import Path
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.log import LogEvent, LogKind
-from symphony_doctor.model.server import Route
+from symphony_doctor.model.server import Route, RouteConnection
 from symphony_doctor.testing import NOW, changed, healthy
 from symphony_doctor.testing.parts import log
 
@@ -80,6 +80,30 @@ def test_rt008_near_miss_connected_all_the_same(tmp_path: Path) -> None:
         )
         cluster = changed(cluster, node.name, routes=Seen(routes, "ROUTEZ"))
     assert silent("RT008", cluster)
+
+
+def dialling(path: Path, age: float, *, is_mutual: bool = False) -> Cluster:
+    """Let node3, with another password, list routes of some age to the others. They list each other."""
+    cluster = tree(path, every("spring", node3="autumn-2"), every("spring", node3="autumn-2")).cluster()
+    for node in cluster.nodes:
+        routes = tuple(
+            Route(other.name, other.name, 1, (), configured=True, details=(RouteConnection(1, other.name, age),))
+            for other in cluster.nodes
+            if other != node and (is_mutual or other.name != "node3")
+        )
+        cluster = changed(cluster, node.name, routes=Seen(routes, "ROUTEZ"))
+    return cluster
+
+
+def test_rt008_fault_seen_in_the_moment_before_the_refusal(tmp_path: Path) -> None:
+    """A server lists a route until it reads that its password is wrong."""
+    assert only("RT008", dialling(tmp_path, 0.002)).nodes == ("node3",)
+
+
+def test_rt008_near_miss_routes_that_were_accepted(tmp_path: Path) -> None:
+    """Both ends list a new route, or one end has kept it for a while."""
+    assert silent("RT008", dialling(tmp_path / "new", 0.002, is_mutual=True))
+    assert silent("RT008", dialling(tmp_path / "old", 60))
 
 
 def test_rt008_near_miss_nothing_proves_it(tmp_path: Path) -> None:
