@@ -1,4 +1,4 @@
-"""``restart`` on untidy data and under load: an upgrade, and a kill in each phase."""
+"""``restart`` and ``fix --restart`` on untidy data and under load: an upgrade, and a kill in each phase."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.lab import buckets
 from tests.integration.program import PROGRAM
 from tests.integration.servers import MIDDLE, NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, commands, site
+from tests.untidy import audit, clients, commands, data, reading, site
 from tests.untidy.data import Name
 from tests.untidy.site import Site
 
@@ -52,6 +53,21 @@ async def _replicate(one: Site) -> None:
     one.records["alice", "KV_sessions"].config["num_replicas"] = 3
     assert await audit.audit(one) == []
     await audit.expect_losses_in_memory(one)
+
+
+async def _free_a_node(one: Site) -> str:
+    """Return a node that the gate lets ``fix`` restart: the streams of which it had the only copy are deleted."""
+    async with one.lab.client("alice") as client:
+        volatile = await buckets.request(client, "CONSUMER.INFO.ORDERS.volatile")
+    node = min({"node2", "node3"} - {volatile["cluster"]["leader"]})
+    held = await reading.replicas(one.lab)
+    for name in (*data.UNFIT, ("alice", "TASKS")):
+        if node in held[name]:
+            async with one.lab.client(name[0]) as client:
+                await buckets.request(client, f"STREAM.DELETE.{name[1]}")
+            del one.records[name]
+    one.streams = tuple(each for each in one.streams if (each.account, each.name) in one.records)
+    return node
 
 
 async def _until(condition: Callable[[], bool]) -> None:
@@ -130,6 +146,29 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
             # a restarted replica with interest retention can keep more; a missing message is another complaint
             surplus = "alice > EVENTS: the replicas differ in messages"
             assert [each for each in await audit.audit(one, is_last=True) if not each.startswith(surplus)] == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+def test_a_fix_that_is_killed_in_its_restart_continues(tmp_path: Path, version: str) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
+            await _replicate(one)
+            name = await _free_a_node(one)
+            await one.lab.break_("config-drift", name)
+            service = f"{PROGRAM} lab {{action}} {{directory}} --dir {one.root}"
+            command = [*commands.fix(one), "--restart", "--service", service]
+            before = one.lab.node(name).pid
+            async with clients.busy(one):
+                killed = await commands.run(command, stop_when=lambda: _until(lambda: one.lab.node(name).pid is None))
+                assert killed.status == -signal.SIGKILL
+                done = await commands.run(command)
+            # its status can be 1: some streams have no room for replicas
+            assert "CF008" not in done.output
+            assert one.lab.node(name).pid not in {None, before}
+            assert await audit.after_change(one) == []
 
     server = server_of(version)
     asyncio.run(scenario())
