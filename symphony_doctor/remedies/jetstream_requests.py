@@ -22,6 +22,8 @@ _PAGE: Final = 256
 _ALL: Final = 2**31 - 1
 _POLL: Final = 0.25
 _ANSWER: Final = 5.0
+_LISTING: Final = (_ANSWER, 30.0)
+"""Seconds of each attempt to list streams: a request is lost while the routes to a new server are still being made."""
 
 _TRANSIENT: Final = frozenset({10004, 10005, 10008, 10009, 10023, 10035, 10039, 10049, 10076, 10118})
 """Temporary errors of the JetStream API while the cluster forms (jetstream errors.json)."""
@@ -159,10 +161,12 @@ async def read_streams(system: Client, server: str) -> tuple[StreamRecord, ...]:
     """Return all streams of all accounts that a server has, with their consumers."""
 
     async def accounts(**options: object) -> dict[str, list[Any]]:
-        answer = await _ask_server(system, server, "JSZ", {"accounts": True, **options}, seconds=30.0)
-        if answer is None:
-            raise RequestFailed(f"{server} does not list its streams")
-        return {each["id"]: each.get("stream_detail") or [] for each in answer.get("account_details") or ()}
+        for seconds in _LISTING:
+            answer = await _ask_server(system, server, "JSZ", {"accounts": True, **options}, seconds=seconds)
+            if answer is not None:
+                return {each["id"]: each.get("stream_detail") or [] for each in answer.get("account_details") or ()}
+            await asyncio.sleep(_POLL)
+        raise RequestFailed(f"{server} does not list its streams")
 
     details = {"streams": True, "consumer": True, "config": True}
     found = await accounts(**details, limit=_PAGE)
