@@ -56,9 +56,12 @@ async def ask_servers(
     read: Callable[[bytes], T],
     enough: Callable[[list[T]], bool],
     seconds: float,
+    *,
+    repeat_after: float | None = None,
 ) -> list[T] | None:
     """Send a request to all servers. Return the responses when there are ``enough``, or after ``seconds``.
 
+    After a silence of ``repeat_after`` seconds it is sent once more, so a server can respond twice.
     ``None`` means that no server listens. A lost connection, or a response that is not JSON, ends the list early.
     """
     answers: list[T] = []
@@ -69,7 +72,14 @@ async def ask_servers(
             await client.publish(subject, body, reply=inbox)
             async with asyncio.timeout(seconds):
                 while not enough(answers):
-                    message = await subscription.next_msg(timeout=seconds)
+                    try:
+                        message = await subscription.next_msg(timeout=repeat_after or seconds)
+                    except nats.errors.TimeoutError:
+                        if repeat_after is None:
+                            raise
+                        repeat_after = None
+                        await client.publish(subject, body, reply=inbox)
+                        continue
                     if message.headers and message.headers.get("Status") == "503":
                         return None
                     answers.append(read(message.data))

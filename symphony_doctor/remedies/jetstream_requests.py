@@ -22,8 +22,7 @@ _PAGE: Final = 256
 _ALL: Final = 2**31 - 1
 _POLL: Final = 0.25
 _ANSWER: Final = 5.0
-_LISTING: Final = (_ANSWER, 30.0)
-"""Seconds of each attempt to list streams: a request is lost while the routes to a new server are still being made."""
+_LISTING: Final = 30.0
 
 _TRANSIENT: Final = frozenset({10004, 10005, 10008, 10009, 10023, 10035, 10039, 10049, 10076, 10118})
 """Temporary errors of the JetStream API while the cluster forms (jetstream errors.json)."""
@@ -161,12 +160,10 @@ async def read_streams(system: Client, server: str) -> tuple[StreamRecord, ...]:
     """Return all streams of all accounts that a server has, with their consumers."""
 
     async def accounts(**options: object) -> dict[str, list[Any]]:
-        for seconds in _LISTING:
-            answer = await _ask_server(system, server, "JSZ", {"accounts": True, **options}, seconds=seconds)
-            if answer is not None:
-                return {each["id"]: each.get("stream_detail") or [] for each in answer.get("account_details") or ()}
-            await asyncio.sleep(_POLL)
-        raise RequestFailed(f"{server} does not list its streams")
+        answer = await _ask_server(system, server, "JSZ", {"accounts": True, **options}, seconds=_LISTING)
+        if answer is None:
+            raise RequestFailed(f"{server} does not list its streams")
+        return {each["id"]: each.get("stream_detail") or [] for each in answer.get("account_details") or ()}
 
     details = {"streams": True, "consumer": True, "config": True}
     found = await accounts(**details, limit=_PAGE)
@@ -267,7 +264,9 @@ async def _ask_server(
         # before 2.12, each server responds whose name contains this one
         return bool(answers) and answers[-1]["server"]["name"] == server
 
-    answers = await ask_servers(system, f"$SYS.REQ.SERVER.PING.{endpoint}", body, json.loads, is_there, seconds) or []
+    # a request is lost while the routes to a new server are still being made
+    subject, silence = f"$SYS.REQ.SERVER.PING.{endpoint}", min(seconds / 2, _ANSWER)
+    answers = await ask_servers(system, subject, body, json.loads, is_there, seconds, repeat_after=silence) or []
     data = answers[-1].get("data") if is_there(answers) else None
     return data if isinstance(data, dict) else None
 

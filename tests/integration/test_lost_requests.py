@@ -8,23 +8,27 @@ from collections.abc import Callable
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.remedies.jetstream_requests import read_streams
+from symphony_doctor.remedies.jetstream_requests import read_state, read_streams
 
 pytestmark = pytest.mark.cluster
 
 
-def test_streams_are_listed_although_the_first_request_is_lost(
+def test_a_server_reports_its_state_and_streams_although_the_first_request_is_lost(
     start: Callable[..., Lab], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """`join` takes a server without a state for stopped, and so for one that has nothing in memory."""
     lab = start(nodes=1, user_accounts=1)
 
-    async def scenario() -> set[str]:
+    async def scenario() -> None:
         async with lab.system_client() as system:
 
             async def lose(*_: object, **__: object) -> None:
                 monkeypatch.undo()
 
             monkeypatch.setattr(system, "publish", lose)
-            return {each.name for each in await read_streams(system, "node1")}
+            assert "KV_symphony_roles" in {each.name for each in await read_streams(system, "node1")}
+            monkeypatch.setattr(system, "publish", lose)
+            assert await read_state(system, "node1") is not None
+            assert await read_state(system, "node2") is None
 
-    assert "KV_symphony_roles" in asyncio.run(scenario())
+    asyncio.run(scenario())
