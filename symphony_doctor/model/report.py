@@ -194,6 +194,8 @@ class Report(Struct, frozen=True):
     certificates: tuple[CertificateExpiry, ...] = ()
     jwts: tuple[JwtExpiry, ...] = ()
     """the expiry of each JWT that has one"""
+    pending_restart: tuple[str, ...] = ()
+    """the arguments of the command that restarts the nodes which still run with files that a repair has replaced"""
 
     @property
     def applicable(self) -> tuple[CheckResult, ...]:

@@ -128,7 +128,7 @@ class Verdict(Struct, frozen=True):
     has_skipped: bool = False
     """it counts skipped checks, which a verbose report lists"""
     more: str = ""
-    """a sentence that ends with the command that would see the rest"""
+    """a sentence that ends with the command that would see the rest, or complete a repair"""
 
 
 def heading(report: Report) -> str:
@@ -150,6 +150,8 @@ def made_by(report: Report) -> str:
 def verdict(report: Report) -> Verdict:
     """Judge the run: never healthier than what was proven."""
     judged = _verdict(report)
+    if report.pending_restart:
+        return replace(judged, more=f"To complete the repair: {shell_line(*report.pending_restart)}")
     return (
         replace(judged, more=f"To see the rest: {shell_line(*report.next_command)}") if report.next_command else judged
     )
@@ -184,7 +186,7 @@ def _verdict(report: Report) -> Verdict:
     if problems:
         found = f"{_problem_words(problems, report)}{muted_words(report)}"
         return Verdict(". ".join([found, *doubts]), severity, proven=False, has_skipped=has_skipped)
-    if report.differences:
+    if report.differences or report.pending_restart:
         return Verdict(". ".join(doubts), severity, proven=False, has_skipped=has_skipped)
     passed = sum(result.status is Status.PASSED for result in report.applicable)
     is_read = any(node.sources for node in report.nodes)
@@ -428,6 +430,8 @@ def _doubts(report: Report) -> list[str]:
     doubts = ["The run was interrupted and is incomplete"] if report.is_interrupted else []
     if report.differences:
         doubts.append(f"The repair left {plural(len(report.differences), 'difference')} from the state before it")
+    if report.pending_restart:
+        doubts.append("The repair is not in effect until a restart")
     if crashed:
         doubts.append(f"{plural(crashed, 'check')} crashed")
     if report.overview.probe is not None:

@@ -48,6 +48,7 @@ from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text, plan_text, restarts_text
 from symphony_doctor.safety.gate import Ground
+from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.kubernetes.discovery import with_containers
@@ -60,7 +61,7 @@ from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_peopl
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
 from symphony_doctor.workflows.repair_access import repair_access_of, shells_of, system_user
-from symphony_doctor.workflows.restart import planned_restarts, restart_nodes
+from symphony_doctor.workflows.restart import planned_restarts, restart_nodes, with_new_files
 from symphony_doctor.workflows.restarter import Restarter
 
 
@@ -221,11 +222,13 @@ async def diagnose_and_repair(
     tried: set[tuple[str, str]] = set()
     failed_restarts: set[tuple[str, str]] = set()
     shown_plans: set[str] = set()
+    outdated: dict[str, str] = {}
     for _ in range(_ROUNDS if restarts else 1):
         fresh = await repair(
             setting, repair_options, Diagnosis(cluster, report), notify, tried=tried, shown_plans=shown_plans
         )
         outcomes = (*outcomes, *fresh)
+        outdated |= {name: server_id(cluster, name) for name in with_new_files(fresh)}
         restarted = frozenset[str]()
         # a restart can make a replica that lacks messages the leader
         has_differences = any(each.differences for each in fresh)
@@ -254,8 +257,13 @@ async def diagnose_and_repair(
             break
     if outcomes or restarts:
         print_message(left_text(report, is_shown=is_shown), setting.known, notify)
-    report = replace(report, differences=tuple(dict.fromkeys(text for each in outcomes for text in each.differences)))
-    return for_people(report, cluster, setting.request), _has_failed(outcomes, report)
+    pending = sorted(name for name, former in outdated.items() if former and server_id(cluster, name) == former)
+    report = replace(
+        report,
+        differences=tuple(dict.fromkeys(text for each in outcomes for text in each.differences)),
+        pending_restart=("symphony-doctor", "restart", *pending, *setting.request.options) if pending else (),
+    )
+    return for_people(report, cluster, setting.request), _has_failed(outcomes, report) or bool(restarts and pending)
 
 
 async def remove_left_keys(

@@ -37,12 +37,17 @@ def due(
         if item.severity > Severity.INFO and item.finding.remedies and not {item.code, item.id} & {*ignored}:
             services = restarts_of(item.finding.remedies[0].procedure)
             found = {name: each for name, each in services.items() if (item.id, name) not in failed_restarts} | found
-    for outcome in outcomes:
-        # the finding is gone where only the file shows it: the server runs with the former one all the same
-        if outcome.planned.step.waits and outcome.verdict in {Verdict.WRITTEN, Verdict.FIXED}:
-            nodes = {each.node for each in typed(outcome.planned.step.afterwards) if each.node}
-            found = dict.fromkeys(nodes, Operation.RESTART) | found
+    found = dict.fromkeys(with_new_files(outcomes), Operation.RESTART) | found
     return dict(sorted(found.items(), key=lambda each: (each[1] is not Operation.START, each[0])))
+
+
+def with_new_files(outcomes: Iterable[Outcome]) -> set[str]:
+    """Return the nodes for which repairs have written files that take effect at a restart.
+
+    A finding that only the file shows is gone at once, although the server still runs with the former file.
+    """
+    made = (each.planned.step for each in outcomes if each.verdict in {Verdict.WRITTEN, Verdict.FIXED})
+    return {each.node for step in made if step.waits for each in typed(step.afterwards) if each.node}
 
 
 def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
