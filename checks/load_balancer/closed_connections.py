@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     Kind,
     Missing,
     Port,
+    Reason,
     Remedy,
     Same,
     Server,
@@ -33,6 +34,7 @@ from ..remedies.commands import edit, report
 
 _CLOSED = report("connections", "--state", "closed")
 _LINGERING = 1.0
+_NO_ADDRESS = Missing.of(Reason.UNKNOWN, detail="the address of a node without routes")
 
 
 @check(
@@ -156,6 +158,7 @@ def lb_connections_fail(
     failed since its last login, the last one within recent_seconds. Attempts at a regular interval are
     health checks. They are only a note if they send data that the server rejects, and otherwise not reported.
     The addresses of the nodes are not judged: the doctor itself ends handshakes there when it reads certificates.
+    A node without routes can have any address, so no address is judged while there is one.
 
     What else it could be: a port scan. A client on that host has wrong TLS settings.
 
@@ -174,7 +177,9 @@ def lb_connections_fail(
             failed = _failures(origin, ending)
             if len(failed) >= least_attempts and cluster.observed_at - failed[-1].ended_at <= recent_seconds:
                 found[is_health_check(origin, failed)].append((origin, failed))
-        if found[False]:
+        if found[False] and (isolated := _without_routes(cluster)):
+            yield from (Gap(name, _NO_ADDRESS) for name in isolated)
+        elif found[False]:
             yield _failing(ending, found[False], servers, Severity.WARNING)
         elif found[True] and ending is Ending.NOT_NATS:
             yield _failing(ending, found[True], servers, Severity.INFO)
@@ -190,6 +195,12 @@ def _hosts_of_nodes(cluster: Cluster) -> set[str]:
     addresses += (each.address for each in targets)
     hosts = {each.host for seen in routes.values() for route in seen.value for each in route.details}
     return hosts | {each.rpartition(":")[0].strip("[]") for each in addresses}
+
+
+def _without_routes(cluster: Cluster) -> list[str]:
+    """Return the running nodes of a cluster that have no route, and so no address at the end of one."""
+    routes, _ = known(cluster, lambda node: node.routes)
+    return [name for name, seen in routes.items() if not seen.value] if len(cluster.nodes) > 1 else []
 
 
 def _failures(origin: ClientAddress, ending: Ending) -> list[ClientConnection]:

@@ -161,6 +161,12 @@ def test_lb013_near_miss_the_doctor_on_a_node() -> None:
     assert silent("LB013", changed(cluster, "node1", greeting=Seen(greeting, "INFO")))
 
 
+def test_lb013_near_miss_a_node_without_routes() -> None:
+    """Nothing tells that the address is that of the node, from which the doctor's visits fail handshakes."""
+    cluster = changed(having(attempts(IRREGULAR), nodes=1), "node1", routes=Seen((), "ROUTEZ"))
+    assert "address of a node without routes" in skipped("LB013", cluster)
+
+
 def test_a_health_check_that_sends_http_is_a_note() -> None:
     cluster = having(attempts(range(0, 200, 5), Ending.NOT_NATS))
     assert [each.severity for each in found("LB013", cluster)] == [Severity.INFO]
