@@ -32,7 +32,7 @@ async def fill(lab: LabServers, users: Sequence[str], mirror_replicas: int) -> N
             lab.add_account(name)
         await asyncio.gather(*(control.push_account(system, account.jwt, expect=count) for account in lab.keys.users))
         for name in ("symphony", *users):
-            await asyncio.gather(*(_load_account(lab, name, node.name) for node in lab.nodes))
+            await load_account(lab, name)
         async with lab.client("symphony") as symphony:
             names = [buckets.system_stream(bucket) for bucket in buckets.SYSTEM_BUCKETS]
             await buckets.create_buckets(symphony, names, lab.replicas)
@@ -43,13 +43,17 @@ async def fill(lab: LabServers, users: Sequence[str], mirror_replicas: int) -> N
     await _require_files(lab)
 
 
-async def _load_account(lab: LabServers, account: str, node: str) -> None:
-    """Log in, so that a server has the account before its first streams.
+async def load_account(lab: LabServers, account: str) -> None:
+    """Log in on every node, so that each server has a new account before its first streams.
 
-    A server that loads an account while it creates these can delete their files (nats-server 2.15.1).
+    A server that loads an account while it creates these can omit a replica, or delete its files (nats-server 2.15.1).
     """
-    async with lab.client(account, node) as client:
-        await client.flush()
+
+    async def log_in(node: str) -> None:
+        async with lab.client(account, node) as client:
+            await client.flush()
+
+    await asyncio.gather(*(log_in(node.name) for node in lab.nodes))
 
 
 async def _require_files(lab: LabServers) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import JetStreamLimits
-from symphony_doctor.lab import buckets, control
+from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
 
 from .conftest import Doctor
@@ -39,6 +39,7 @@ def test_the_limit_that_is_named_is_enough(start: Callable[..., Lab], version: s
 
     async def fill() -> None:
         await limit(500_000 if has_tiers else 2_000_000)
+        await sample_data.load_account(lab, "tenant")
         async with lab.client("tenant") as client:
             await buckets.create_streams(client, [CONFIG])
             for _ in range(10):
