@@ -14,9 +14,11 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from benchmarks._paired import alternate, milliseconds, print_ratio, ratios
+from symphony_doctor.backup.saving import each_of
 from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
 
@@ -33,24 +35,19 @@ HERE = Path(__file__).parent
 async def filled(root: Path, accounts: int, streams: int, *, nodes: int = NODES, detached: bool = False) -> Lab:
     """Start a lab, and give it so many accounts with so many buckets each, on every node."""
     names = [f"bench{number:05}" for number in range(accounts)]
-    gate = asyncio.Semaphore(AT_ONCE)
 
     async def fill(lab: Lab, name: str) -> None:
-        async with gate:
-            await sample_data.load_account(lab, name)
-            async with lab.client(name) as client:
-                for config in (buckets.bucket_config(f"KV_ext_{number}", nodes) for number in range(streams)):
-                    await buckets.request(client, f"STREAM.CREATE.{config['name']}", config, within=60, attempt=10)
+        await sample_data.load_account(lab, name)
+        async with lab.client(name) as client:
+            for config in (buckets.bucket_config(f"KV_ext_{number}", nodes) for number in range(streams)):
+                await buckets.request(client, f"STREAM.CREATE.{config['name']}", config, within=60, attempt=10)
 
     async def fill_all(lab: Lab) -> None:
         async with lab.system_client() as system:
             for name in names:
                 lab.add_account(name)
                 await control.push_account(system, lab.keys.users[-1].jwt, expect=nodes)
-        # all must have ended before a new lab is made in the same place
-        for result in await asyncio.gather(*(fill(lab, name) for name in names), return_exceptions=True):
-            if result is not None:
-                raise result
+        await each_of(names, partial(fill, lab), AT_ONCE)
         await lab.wait_healthy(within=300)
 
     return await Lab.create(root, nodes=nodes, detached=detached, finish=fill_all)
