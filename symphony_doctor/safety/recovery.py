@@ -22,6 +22,11 @@ def server_id(cluster: Cluster, name: str) -> str:
     return next((each.value.server_id for each in sources if isinstance(each, Seen)), "")
 
 
+def still_runs(cluster: Cluster, name: str, former: str) -> bool:
+    """Tell whether a node still runs the server with the id ``former``; false if that id is unknown."""
+    return bool(former) and server_id(cluster, name) == former
+
+
 def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
     """Tell whether a node is up, and its streams are as visible as those of the cluster were ``before``."""
     node = now.node(name)

@@ -48,7 +48,7 @@ from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text, plan_text, restarts_text
 from symphony_doctor.safety.gate import Ground
-from symphony_doctor.safety.recovery import server_id
+from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.kubernetes.discovery import with_containers
@@ -257,7 +257,7 @@ async def diagnose_and_repair(
             break
     if outcomes or restarts:
         print_message(left_text(report, is_shown=is_shown), setting.known, notify)
-    pending = sorted(name for name, former in outdated.items() if former and server_id(cluster, name) == former)
+    pending = sorted(name for name, former in outdated.items() if still_runs(cluster, name, former))
     report = replace(
         report,
         differences=tuple(dict.fromkeys(text for each in outcomes for text in each.differences)),

@@ -28,7 +28,7 @@ from symphony_doctor.remedies.leaders import Lead, Moved, leads_of, meta_leader,
 from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import ELECTION
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
-from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id
+from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id, still_runs
 from symphony_doctor.safety.stopping import Stopping
 from symphony_doctor.steps.containers import pod_of
 from symphony_doctor.workflows.gather import with_earlier
@@ -265,7 +265,7 @@ class Restarter:
                 self.tell(f"{name}: {'restarted; some findings remain' if remains else 'healthy'}")
                 return not remains
             if wait.is_over:
-                if former and server_id(self.cluster, name) == former:
+                if still_runs(self.cluster, name, former):
                     raise RestartFailed(f"{name} was not restarted. {_wrong_service(self._shell(name), 'restart')}")
                 raise RestartFailed("\n".join((f"{name} did not return: {obstacle}", *_causes(self.seen, name))))
             if wait.is_stalled:
@@ -313,7 +313,7 @@ class _Recovery:
         """Return what the node lacks in a new diagnosis; empty if nothing."""
         report, cluster = seen
         node, now = cluster.node(self._name), time.monotonic()
-        is_same = bool(self._former) and server_id(cluster, self._name) == self._former
+        is_same = still_runs(cluster, self._name, self._former)
         fatal = _fatal(node) if node is not None and not node.is_up else None
         is_hopeless = is_same or (fatal is not None and fatal != _fatal(self._before[1].node(self._name)))
         self._hopeless_since = (self._hopeless_since or now) if is_hopeless else None
