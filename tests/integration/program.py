@@ -211,6 +211,11 @@ def _written(stream: io.TextIOWrapper) -> str:
     return stream.read()
 
 
+def lab_service(root: Path) -> str:
+    """Return the value of ``--service`` that stops and starts the nodes of a lab."""
+    return f"{PROGRAM} lab {{action}} {{directory}} --dir {root}"
+
+
 def assert_clean(text: str) -> None:
     """No traceback and no seed is in what was printed."""
     assert "Traceback" not in text, text

@@ -18,8 +18,9 @@ from symphony_doctor.lab.faults import common
 from tests.how_to import Documented
 from tests.untidy.reading import eventually
 
-from .conftest import PROGRAM, Doctor, StartBroken
+from .conftest import Doctor, StartBroken
 from .program import doctor as call
+from .program import lab_service
 
 pytestmark = pytest.mark.cluster
 
@@ -32,7 +33,7 @@ needs_nats = pytest.mark.skipif(shutil.which("nats") is None, reason="the nats c
 
 
 def _options(lab: Lab) -> list[str]:
-    service = f"{PROGRAM} lab {{action}} {{directory}} --dir {lab.root}"
+    service = lab_service(lab.root)
     own = ["--journal", str(lab.root / "journal"), "--timeout=30s", "--json"]
     return [*Doctor(lab).arguments("both"), "--service", service, *own]
 

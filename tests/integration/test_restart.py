@@ -10,9 +10,9 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 
-from .conftest import PROGRAM, StartBroken
+from .conftest import StartBroken
 from .fixing import Repairer
-from .program import call
+from .program import call, lab_service
 
 pytestmark = pytest.mark.cluster
 
@@ -30,7 +30,7 @@ def restartable(start_broken: StartBroken) -> Iterator[Restartable]:
         lab.state.detached = True  # nodes outlive the command that starts them
         lab.save()
         labs.append(lab)
-        return lab, ("--service", f"{PROGRAM} lab {{action}} {{directory}} --dir {lab.root}")
+        return lab, ("--service", lab_service(lab.root))
 
     yield begin
     for lab in labs:

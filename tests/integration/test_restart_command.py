@@ -14,7 +14,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.remedies.lock import locked
 from tests.untidy import reading
 
-from .program import PROGRAM, Done, doctor
+from .program import Done, doctor, lab_service
 
 pytestmark = pytest.mark.cluster
 
@@ -31,7 +31,7 @@ def root(tmp_path: Path) -> Iterator[Path]:
 def restart(root: Path, *options: str, service: str = "", nodes: tuple[str, ...] = NODES) -> Done:
     return doctor(
         "restart", *(f"--node={root / each}" for each in nodes), f"--creds={Lab.open(root).system_credentials}",
-        "--service", service or f"{PROGRAM} lab {{action}} {{directory}} --dir {root}",
+        "--service", service or lab_service(root),
         f"--journal={root}/journal", "--timeout=30s", "--wait=10m", *options, within=900,
     )  # fmt: skip
 

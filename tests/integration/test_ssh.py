@@ -21,7 +21,7 @@ from symphony_doctor.remedies.lock import locked
 from .bundling import unpacked
 from .conftest import StartBroken
 from .live_nodes import assert_seen_whole
-from .program import PROGRAM, Done, doctor, listing
+from .program import PROGRAM, Done, doctor, lab_service, listing
 from .sshd import CAN_SUDO, SSH, SSHD, USER, WHY, Host, children_named, host, key, relay
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not (SSHD and SSH), reason=WHY)]
@@ -307,7 +307,7 @@ def test_nodes_behind_ssh_are_repaired_restarted_and_put_back(
     broken = configuration(lab)
     urls = [part for node in lab.nodes for part in ("--node", remote.url(node.directory))]
     journal = ("--journal", str(lab.root / "journal"))
-    service = f"{PROGRAM} lab {{action}} {{directory}} --dir {lab.root}"
+    service = lab_service(lab.root)
     options = ("--creds", str(lab.system_credentials), *journal, *_PATIENT, "--yes", "--restart", "--service", service)
 
     done = doctor("run", "--fix", *urls, *options, environment=remote.environment, within=400)
@@ -331,7 +331,7 @@ def test_a_user_who_needs_sudo_reads_repairs_restarts_and_puts_back(
     lab.save()
     asyncio.run(lab.break_("cluster-name"))
     broken = configuration(lab)
-    service = f"{PROGRAM} lab {{action}} {{directory}} --dir {lab.root}"
+    service = lab_service(lab.root)
     journal = ("--journal", str(lab.root / "journal"))
     with host(tmp_path_factory.mktemp("sshd") / "host", operator=True) as remote:
         urls = [part for node in lab.nodes for part in ("--node", remote.url(node.directory))]

@@ -20,7 +20,7 @@ from tests.damage import stores
 from tests.damage.stores import blocks_of, changed, flipped, folder_of
 from tests.damage.trials import FOUND, HARMLESS, findings, trials, without_findings
 
-from .program import PROGRAM, Done, doctor
+from .program import PROGRAM, Done, doctor, lab_service
 from .servers import MIDDLE, OLDEST, server_of
 from .sshd import SSH, SSHD, WHY, host
 
@@ -231,7 +231,7 @@ def test_fix_rebuilds_the_damaged_copy_of_a_leader_while_clients_write(
     lab.state.detached = True  # nodes outlive the command that starts them
     lab.save()
     asyncio.run(_add_marked(lab))
-    service = ("--service", f"{PROGRAM} lab {{action}} {{directory}} --dir {lab.root}")
+    service = ("--service", lab_service(lab.root))
 
     async def repair() -> tuple[Done, int]:
         async with lab.client(stores.ACCOUNT) as client:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from tests.integration.program import PROGRAM, assert_clean
+from tests.integration.program import PROGRAM, assert_clean, lab_service
 from tests.untidy.site import Site
 
 NODES = ("node1", "node2", "node3")
@@ -33,7 +33,7 @@ def fix(site: Site, *words: str) -> list[str]:
 
 def join(site: Site, *options: str, nodes: Sequence[str] = NODES, service: str = "") -> list[str]:
     """Return the command line of ``join``. ``service`` is put before the command that starts and stops a node."""
-    service = f"{service} {PROGRAM} lab {{action}} {{directory}} --dir {site.root}".strip()
+    service = f"{service} {lab_service(site.root)}".strip()
     places = [str(site.root / each) for each in nodes]
     return [str(PROGRAM), "join", *places, "--service", service, *_access(site), *options]
 

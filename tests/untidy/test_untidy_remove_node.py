@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.program import PROGRAM
+from tests.integration.program import PROGRAM, lab_service
 from tests.integration.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.site import Site
@@ -32,7 +32,7 @@ _PHASES = (
 
 def _command(one: Site, name: str, *more: str) -> list[str]:
     nodes = [word for node in one.lab.nodes for word in ("--node", str(node.directory))]
-    service = f"{PROGRAM} lab {{action}} {{directory}} --dir {one.root}"
+    service = lab_service(one.root)
     access = ["--creds", str(one.lab.system_credentials), "--temporary-keys", "--journal", str(one.root / "journal")]
     return [
         str(PROGRAM),

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab import buckets
-from tests.integration.program import PROGRAM
+from tests.integration.program import PROGRAM, lab_service
 from tests.integration.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site
 from tests.untidy.data import Name
@@ -38,7 +38,7 @@ lab.save()
 def _restart(one: Site, *options: str) -> list[str]:
     """Return a command line that accepts the costs of the single copies that ``fix`` leaves."""
     nodes = [word for node in one.lab.nodes for word in ("--node", str(node.directory))]
-    service = f"{PROGRAM} lab {{action}} {{directory}} --dir {one.root}"
+    service = lab_service(one.root)
     access = ("--creds", str(one.lab.system_credentials), "--journal", str(one.root / "journal"))
     losses = (f"--yes-destructive={each}" for each in commands.NODES)
     return [str(PROGRAM), "restart", *nodes, *access, "--service", service, "--yes", "--allow-pause", *losses, *options]
@@ -158,7 +158,7 @@ def test_a_fix_that_is_killed_in_its_restart_continues(tmp_path: Path, version: 
             await _replicate(one)
             name = await _free_a_node(one)
             await one.lab.break_("config-drift", name)
-            service = f"{PROGRAM} lab {{action}} {{directory}} --dir {one.root}"
+            service = lab_service(one.root)
             command = [*commands.fix(one), "--restart", "--service", service]
             before = one.lab.node(name).pid
             async with clients.busy(one):
