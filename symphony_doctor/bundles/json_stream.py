@@ -73,8 +73,8 @@ class JsonStream:
                 if not self._more(size):
                     raise
             else:
-                # a number may go on behind what is here
-                if end < len(self._text) or not self._more(size):
+                # a number may go on behind what is here: of "1." or "1e-", the scanner takes the 1
+                if end + len("e-") < len(self._text) or not self._more(size):
                     self._at = end
                     return value if self._change is None else self._change(value)
             size *= 2
