@@ -40,7 +40,7 @@ def test_streams_that_change_during_the_pauses_cause_no_finding(start: Callable[
         async with lab.client(lab.keys.users[0].name) as client:
             await buckets.request(client, f"STREAM.CREATE.KV_n{number}", buckets.bucket_config(f"KV_n{number}", 3))
             for _ in range(20):
-                await client.jetstream().publish("$KV.n0.key", b"value")
+                await buckets.put(client, "$KV.n0.key", b"value", within=60)
                 await asyncio.sleep(0.05)
             if number:
                 await buckets.request(client, f"STREAM.DELETE.KV_n{number}", {})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -49,7 +48,7 @@ async def create(root: Path, name: str, storage: str) -> str:
     async with Lab.open(root).client("alice") as client:
         config = {"name": name, "subjects": [name], "storage": storage, "num_replicas": 1}
         created = await buckets.request(client, f"STREAM.CREATE.{name}", config, within=90)
-        assert "error" not in json.loads((await client.request(name, b"one", timeout=60)).data)
+        await buckets.put(client, name, b"one", within=90)
     return str(created["cluster"]["leader"])
 
 

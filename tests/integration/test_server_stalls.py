@@ -15,7 +15,7 @@ import pytest
 from nats.aio.client import Client
 from nats.js.api import StorageType
 
-from symphony_doctor.lab import layout
+from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.cluster import Lab
 
 from .conftest import Doctor
@@ -138,7 +138,7 @@ async def fill(lab: Lab, group: Path) -> None:
         jetstream = client.jetstream()
         await jetstream.add_stream(name="cache", subjects=["cache"], storage=StorageType.MEMORY, num_replicas=3)
         for _ in range(100):
-            await jetstream.publish("cache", bytes(500_000))
+            await buckets.put(client, "cache", bytes(500_000), within=60)
     finally:
         await client.close()
     figures = dict(line.split() for line in (group / "memory.stat").read_text().splitlines())

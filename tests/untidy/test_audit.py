@@ -79,6 +79,7 @@ async def _harm(one: Site) -> None:
             await buckets.request(client, f"CONSUMER.DURABLE.CREATE.ORDERS.{name}", body)
     async with one.lab.client("tight") as client:
         await buckets.create_streams(client, [{"name": "BALLAST", "subjects": ["ballast"]}])
+        await buckets.put(client, "ballast", b"x", within=60)
         size = 1 << 19
         while size:
             if b'"error"' in (await client.request("ballast", b"x" * size, timeout=60)).data:
