@@ -32,6 +32,7 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.remedies.account_logins import AccountLogins
 from symphony_doctor.remedies.jetstream_requests import (
+    RequestFailed,
     ServerState,
     StreamRecord,
     ask_jetstream,
@@ -59,6 +60,10 @@ _LOGIN: Final = 24 * 3600.0
 
 _PART: Final = 256
 """Streams that are recorded, changed and compared together."""
+
+_NO_MEMBER: Final = 10044
+_MEMBERS_CHANGE: Final = 10202
+"""Errors of the JetStream API: the server is no peer, and another change of the peers is in progress."""
 
 Tell = Callable[[str], None]
 Work = Callable[[Client, Sequence[StreamRecord]], Awaitable[None]]
@@ -287,16 +292,14 @@ class Site:
         until = time.monotonic() + _ANSWERS
         while True:
             leader = await self.leader(system)
-            if leader is not None and name not in leader.peers:
-                break
+            if leader is not None and name not in leader.peers and await _is_removed(system, name):
+                return
             if time.monotonic() > until:
                 raise JoinFailed(
                     f"cannot remove {name}: it is up, or the meta group has no leader. Stop it and run the same "
                     "command again"
                 )
             await asyncio.sleep(_POLL)
-        if peer_id(name) in leader.ids or leader.size > len(self.nodes):
-            await ask_jetstream(system, "SERVER.REMOVE", {"peer_id": peer_id(name)})
 
     async def streams(self, system: Client, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
         """Return the streams of some servers, by default of all nodes."""
@@ -424,6 +427,20 @@ class Site:
             await self.in_accounts(system, carried, work, servers)
             self.record.is_held = False
             self.save()
+
+
+async def _is_removed(system: Client, name: str) -> bool:
+    """Request the removal of a peer, and tell whether the meta leader has no such peer any more.
+
+    Only this response proves it: a leader does not list the peers that it has not seen since its start.
+    """
+    try:
+        await ask_jetstream(system, "SERVER.REMOVE", {"peer_id": peer_id(name)})
+    except RequestFailed as error:
+        if error.code not in {_NO_MEMBER, _MEMBERS_CHANGE}:
+            raise
+        return error.code == _NO_MEMBER
+    return False
 
 
 def with_own_data(streams: Sequence[StreamRecord]) -> list[StreamRecord]:

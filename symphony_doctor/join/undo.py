@@ -9,6 +9,7 @@ from typing import Final
 
 from nats.aio.client import Client
 
+from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.join.record import Phase
 from symphony_doctor.join.replicas import (
@@ -24,6 +25,7 @@ from symphony_doctor.join.site import JoinFailed, Site, together, with_own_data
 from symphony_doctor.join.state import read_metafiles, restore_missing
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.scaling_mark import mark_of
+from symphony_doctor.model.words import plural
 from symphony_doctor.remedies import scaling
 from symphony_doctor.remedies.jetstream_requests import StreamRecord, ask_jetstream, read_state, read_streams
 from symphony_doctor.remedies.ledger import Ledger, read_full, take_record
@@ -191,19 +193,34 @@ async def release(site: Site) -> None:
     """Stop the new nodes of a cluster and remove them from its meta group. Fails if they already hold streams."""
     new = [each for each in site.others if not each.is_member]
     async with site.system() as system:
-        leader = await site.leader(system)
-        if leader is None:
+        if await site.leader(system) is None:
             raise JoinFailed("the meta group has no leader. Start all nodes that were in the cluster")
-        present = [each for each in new if each.name in leader.peers]
-        for node in present:
-            if streams := await read_streams(system, node.name):
-                raise JoinFailed(f"{node.name} has {len(streams)} streams of the cluster already. {REMOVAL}")
         if found := await site.objections(new, returns=False):
             raise JoinFailed(f"cannot stop the new nodes. {found[0].sentence}")
-        await site.stop(new)
-        for node in present:
-            await site.remove(system, node.name)
+        # until they are configured, the new nodes are no peers, and their disks have the streams of another identity
+        await (site.stop(new) if site.record.phase is Phase.RECORDED else _dismiss(site, system, new))
         await site.remove_keys(system, len(site.nodes) - len(new))
+
+
+async def _dismiss(site: Site, system: Client, nodes: Sequence[PlannedNode]) -> None:
+    """Stop and remove nodes without streams. Each may be a peer, also if it is down or still starting."""
+    for node in nodes:
+        if await read_state(system, node.name) and (served := await read_streams(system, node.name)):
+            raise JoinFailed(_has_streams(node, len(served)))
+    await site.stop(nodes)
+    # only the disk of a stopped node shows all streams that it got
+    for node in nodes:
+        on_disk = await read_metafiles(node.shell, node.after.store, is_running=False)
+        if stored := [path for path in on_disk if "/obs/" not in path]:
+            await site.start(nodes)
+            raise JoinFailed(_has_streams(node, len(stored)))
+    for node in nodes:
+        await site.remove(system, node.name)
+    site.complete(Phase.RECORDED)
+
+
+def _has_streams(node: PlannedNode, count: int) -> str:
+    return f"{node.name} has {plural(count, 'stream')} of the cluster already. {REMOVAL}"
 
 
 async def stop_clustered_primary(site: Site) -> None:

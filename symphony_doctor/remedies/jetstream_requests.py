@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.model.raft import peer_id
 from symphony_doctor.remedies.connection import ask_servers
 from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable, upstreams
 
@@ -128,8 +127,6 @@ class ServerState(Struct, frozen=True):
     leader: str
     peers: tuple[str, ...]
     """the other peers that are current, as the leader reports them"""
-    ids: frozenset[str]
-    """the peer ids of all others"""
     size: int
     is_clustered: bool
     tags: tuple[str, ...] = ()
@@ -149,7 +146,6 @@ async def read_state(system: Client, server: str) -> ServerState | None:
         version=varz.get("version", ""),
         leader=meta.get("leader", ""),
         peers=tuple(each["name"] for each in replicas if each.get("current") and not each.get("offline")),
-        ids=frozenset(each.get("peer") or peer_id(each["name"]) for each in replicas),
         size=meta.get("cluster_size", 0),
         is_clustered=bool(meta),
         tags=tuple(varz.get("tags") or ()),

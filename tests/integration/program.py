@@ -211,9 +211,28 @@ def _written(stream: io.TextIOWrapper) -> str:
     return stream.read()
 
 
-def lab_service(root: Path) -> str:
-    """Return the value of ``--service`` that stops and starts the nodes of a lab."""
-    return f"{PROGRAM} lab {{action}} {{directory}} --dir {root}"
+def lab_service(root: Path, before: str = "") -> str:
+    """Return the value of ``--service`` that stops and starts the nodes of a lab.
+
+    ``before`` is shell code that runs first, with the action as ``$1`` and the directory as ``$2``.
+    """
+    if not before:
+        return f"{PROGRAM} lab {{action}} {{directory}} --dir {root}"
+    script = root / "service"
+    script.write_text(f'{before}\nexec {PROGRAM} lab "$@" --dir {root}\n')
+    return f"sh {script} {{action}} {{directory}}"
+
+
+def killing_service(root: Path, action: str, node: str = "*") -> str:
+    """Return a ``--service`` that kills the doctor in place of an action. That is its first ancestor but for shells."""
+    return lab_service(
+        root,
+        "doctor=$PPID\n"
+        "while grep -qx 'sh\\|dash\\|bash' /proc/$doctor/comm; do\n"
+        "    doctor=$(awk '/^PPid/ { print $2 }' /proc/$doctor/status)\n"
+        "done\n"
+        f'case "$1 $2" in "{action} "*/{node}) exec kill -9 $doctor;; esac',
+    )
 
 
 def assert_clean(text: str) -> None:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from collections.abc import Callable, Mapping
+import signal
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
 from symphony_doctor.formats.nats.jwt import decode
-from symphony_doctor.lab import buckets, control, sample_data
+from symphony_doctor.lab import buckets, sample_data
 from symphony_doctor.lab.cluster import Lab
 from tests.how_to import Documented
 from tests.joining import clients, instance
@@ -19,7 +21,8 @@ from tests.joining.instance import Instance
 from tests.remedies import contents
 
 from . import sshd
-from .program import Done, doctor
+from .program import Done, doctor, killing_service, lab_service
+from .servers import NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
 
@@ -145,32 +148,87 @@ def test_a_finished_join_can_be_undone_with_all_that_is_new(documented: Document
     asyncio.run(scenario())
 
 
-def test_a_node_that_was_just_added_can_be_taken_back(tmp_path: Path) -> None:
+_FOUR = ("node1", "node2", "node3", "node4")
+
+
+@asynccontextmanager
+async def _growing(root: Path, server: Path | None = None) -> AsyncIterator[tuple[Instance, bytes]]:
+    """Kill a join of node4 when it would start that node. Yield the cluster, and the former nats.config of node2."""
+    lab = await Lab.create(root, nodes=3, user_accounts=1, server=server, detached=True)
+    one = Instance(lab)
+    try:
+        one.before = await contents.record(lab)
+        config = (one.directory("node2") / "nats.config").read_bytes()
+        service = killing_service(lab.root, "start")
+        killed = await asyncio.to_thread(one.join, *_FOUR, options=("--yes", "--service", service))
+        assert killed.returncode == -signal.SIGKILL, (killed.stdout, killed.stderr)
+        yield one, config
+    finally:
+        one.reload()
+        await one.lab.stop()
+
+
+async def _start_node4(one: Instance) -> None:
+    await asyncio.to_thread(doctor, "lab", "start", one.directory("node4"), "--dir", one.lab.root)
+    one.reload()
+    await instance.wait_for_peers(one.lab, 4)
+
+
+@pytest.mark.parametrize("state", ["never started", "is a peer", "is a peer that is down", "becomes a peer"])
+@pytest.mark.parametrize("version", [NEWEST, pytest.param(OLDEST, marks=pytest.mark.thorough)])
+def test_a_node_that_was_just_added_can_be_taken_back(tmp_path: Path, version: str, state: str) -> None:
     """The nodes that were a cluster before go on all the time."""
 
     async def scenario() -> None:
-        lab = await Lab.create(tmp_path / "lab", nodes=3, user_accounts=1, detached=True)
-        one = Instance(lab)
-        try:
-            one.before = await contents.record(lab)
-            running = [each.pid for each in lab.nodes]
-            config = (one.directory("node2") / "nats.config").read_bytes()
-            nodes = ("node1", "node2", "node3", "node4")
-            await asyncio.to_thread(one.start_and_kill, "Starting node4", *nodes)
-            done = await asyncio.to_thread(one.join, *nodes, options=("--undo", "--yes"))
+        async with _growing(tmp_path / "lab", server) as (one, config):
+            running = [each.pid for each in one.lab.nodes]
+            if state.startswith("is a peer"):
+                await _start_node4(one)
+            if state == "is a peer that is down":
+                await one.lab.stop_node("node4")
+            asked, is_peer = tmp_path / "asked", tmp_path / "is-peer"
+            waits = f"touch {asked}; until [ -e {is_peer} ]; do sleep 0.1; done" if state == "becomes a peer" else ""
+            options = ("--undo", "--yes", "--service", lab_service(one.lab.root, waits))
+            undoing = asyncio.create_task(asyncio.to_thread(one.join, *_FOUR, options=options))
+            if waits:
+                while not (asked.exists() or undoing.done()):  # noqa: ASYNC110
+                    await asyncio.sleep(0.1)
+                await _start_node4(one)
+                is_peer.touch()
+            done = await undoing
+
             assert done.returncode == 0, (done.stdout, done.stderr)
             one.reload()
-            assert [each.pid for each in one.lab.nodes if each.name != "node4"] == running
-            assert [each.name for each in one.lab.nodes if each.pid is None] in ([], ["node4"])
+            assert [each.pid for each in one.lab.nodes if each.pid is not None] == running
             assert (one.directory("node2") / "nats.config").read_bytes() == config
-            async with one.lab.system_client() as system:
-                peers = (await control.ping(system, "JSZ", expect=3))["node1"]["meta_cluster"]["cluster_size"]
-            assert peers == 3
+            await instance.wait_for_peers(one.lab, 3)
             assert _temporary_keys(one, "node1") == []
             assert await one.complaints() == []
-        finally:
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("state", ["up", "down"])
+def test_a_new_node_with_a_stream_is_not_taken_back(tmp_path: Path, state: str) -> None:
+    async def scenario() -> None:
+        async with _growing(tmp_path / "lab") as (one, _):
+            await _start_node4(one)
+            async with one.lab.client("alice") as client:
+                await buckets.request(client, "STREAM.CREATE.NEW", contents.configuration("NEW", 4), within=90)
+                await contents.publish(client, "NEW", 9)
+            await one.lab.wait_healthy(within=90)
+            one.before = await contents.record(one.lab)
+            if state == "down":
+                await one.lab.stop_node("node4")
+
+            refused = await asyncio.to_thread(one.join, *_FOUR, options=("--undo", "--yes"))
+
+            assert refused.returncode == 1, refused.stdout
+            assert "node4 has 1 stream of the cluster already" in " ".join(refused.stderr.split())
             one.reload()
-            await one.lab.stop()
+            await one.lab.wait_healthy(within=90)
+            assert await one.complaints() == []
 
     asyncio.run(scenario())
 
@@ -258,12 +316,8 @@ def test_a_cluster_that_does_not_come_up_is_undone(tmp_path: Path, fault: str, r
                 await contents.acknowledge(client, "TASKS", 3)
             one.before = await contents.record(one.lab)
             config = (one.directory("node1") / "nats.config").read_bytes()
-            service = tmp_path / "service"
-            service.write_text(
-                f'if [ "$1" = start ] && grep -q "^cluster" "$2/nats.config"; then {fault}; fi\n'
-                f'exec {instance.PROGRAM} lab "$1" "$2" --dir {one.lab.root}\n'
-            )
-            options = ("--yes", "--service", f"sh {service} {{action}} {{directory}}")
+            before = f'if [ "$1" = start ] && grep -q "^cluster" "$2/nats.config"; then {fault}; fi'
+            options = ("--yes", "--service", lab_service(one.lab.root, before))
             done = await asyncio.to_thread(one.join, "node1", "node2", "node3", options=options)
             said = " ".join(done.stderr.split())
             assert (done.returncode, reason in said, "The join was undone" in said) == (1, True, True), done

@@ -20,7 +20,7 @@ from tests.damage import stores
 from tests.damage.stores import blocks_of, changed, flipped, folder_of
 from tests.damage.trials import FOUND, HARMLESS, findings, trials, without_findings
 
-from .program import PROGRAM, Done, doctor, lab_service
+from .program import Done, doctor, killing_service, lab_service
 from .servers import MIDDLE, OLDEST, server_of
 from .sshd import SSH, SSHD, WHY, host
 
@@ -214,14 +214,6 @@ def test_js025_near_miss_blocks_that_are_being_written(start: Callable[..., Lab]
     assert "a memory stream has no files" in " ".join(done.out.split())
 
 
-KILL_AT_START = """\
-doctor=$PPID
-while grep -qx 'sh\\|dash\\|bash' /proc/$doctor/comm; do doctor=$(awk '/^PPid/ { print $2 }' /proc/$doctor/status); done
-test "$1" = start && exec kill -9 $doctor
-"""
-"""The start of a service command. The doctor is its first ancestor that is not a shell."""
-
-
 @pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=pytest.mark.thorough)], ids=["whole", "killed"])
 def test_fix_rebuilds_the_damaged_copy_of_a_leader_while_clients_write(
     start: Callable[..., Lab], tmp_path: Path, *, is_killed: bool
@@ -249,9 +241,7 @@ def test_fix_rebuilds_the_damaged_copy_of_a_leader_while_clients_write(
         def fix() -> Done:
             if not is_killed:
                 return doctor(*command, *options, within=400)
-            script = tmp_path / "service"
-            script.write_text(f'{KILL_AT_START}exec {PROGRAM} lab "$@" --dir {lab.root}\n')
-            killing = ("--service", f"sh {script} {{action}} {{directory}}")
+            killing = ("--service", killing_service(lab.root, "start"))
             assert doctor(*command, *options, *killing, within=400).status == -signal.SIGKILL
             return doctor("fix", "--restart", "--verify", "OBJ_files", *access, *options, within=400)
 

@@ -16,11 +16,12 @@ from pathlib import Path
 
 from nats.aio.client import Client
 
-from symphony_doctor.lab import buckets, layout
+from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress
 from symphony_doctor.lab.ports import Reservation
+from tests.integration.program import lab_service
 from tests.remedies import contents
 from tests.remedies.contents import Contents, Name
 
@@ -51,8 +52,7 @@ class Instance:
 
     def lab_options(self) -> list[str]:
         """Return the credentials, the service manager and the journal of this lab as options."""
-        service = f"{PROGRAM} lab {{action}} {{directory}} --dir {self.lab.root}"
-        journal = str(self.lab.root / "journal")
+        service, journal = lab_service(self.lab.root), str(self.lab.root / "journal")
         return ["--creds", str(self.lab.system_credentials), "--service", service, "--journal", journal]
 
     def join(
@@ -156,6 +156,19 @@ async def running(
     finally:
         instance.reload()
         await instance.lab.stop()
+
+
+async def wait_for_peers(lab: Lab, count: int) -> None:
+    """Wait until so many nodes run, and each knows a leader of a meta group of that size."""
+    async with lab.system_client() as system:
+
+        async def complaint() -> str | None:
+            answers = await control.ping(system, "JSZ", expect=count)
+            views = [each.get("meta_cluster", {}) for each in answers.values()]
+            sizes = [each["cluster_size"] for each in views if each.get("leader")]
+            return None if sizes == [count] * count else f"the meta group has {sizes} peers"
+
+        await control.until(complaint, within=60)
 
 
 async def _fill(client: Client, name: str, messages: int) -> None:

@@ -157,7 +157,8 @@ def _stream_state(record: StreamRecord, held: dict[str, Json], *, is_cluster: bo
         if is_cluster and not detail.get("stream_raft_group"):
             yield f"the meta group does not know it, so {server} will delete it"
     states = {server: (each["state"]["messages"], each["state"]["last_seq"]) for server, each in held.items()}
-    if len(set(states.values())) > 1 and not record.may_be_lost:
+    compared = {last if record.may_keep_more else (count, last) for count, last in states.values()}
+    if len(compared) > 1 and not record.may_be_lost:
         yield f"the replicas differ in messages and last sequence: {states}"
     for name, consumer in record.consumers.items():
         complaints = _consumer_state(consumer, _consumer_replicas(held, name), len(held))

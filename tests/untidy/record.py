@@ -51,5 +51,7 @@ class StreamRecord:
     published: int = 0
     may_skip: bool = False
     """the loss of a few sourced messages was confirmed"""
+    may_keep_more: bool = False
+    """a replica may keep messages that all consumers have acknowledged. The last audit still finds missing ones"""
     may_be_lost: bool = False
     """it was in memory only, and its loss is expected"""

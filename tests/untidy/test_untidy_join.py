@@ -15,7 +15,9 @@ import pytest
 
 from symphony_doctor.join.record import FOLDER, Phase
 from symphony_doctor.lab import sample_data
+from tests.integration.program import killing_service
 from tests.integration.servers import NEWEST, OLDEST, server_of
+from tests.joining.instance import wait_for_peers
 from tests.untidy import audit, clients, commands, data, site, variants
 from tests.untidy.commands import NODES, Done
 from tests.untidy.site import Site
@@ -189,6 +191,36 @@ def test_growing_to_five_nodes_loses_nothing(tmp_path: Path) -> None:
             assert _is_joined(done)
             assert len(one.lab.urls()) == 5
 
+    asyncio.run(scenario())
+
+
+@pytest.mark.thorough
+@_SEQUELS
+@pytest.mark.parametrize("version", [NEWEST, OLDEST])
+def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequel: str) -> None:
+    """The join is killed when node4 is a peer. The undo is killed too, when it has stopped node4."""
+    five = (*NODES, "node4", "node5")
+
+    async def kill(one: Site, action: str, *options: str) -> None:
+        done = await _join(one, *options, "--service", killing_service(one.root, action, "node5"), nodes=five)
+        assert done.status == -signal.SIGKILL
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
+            async with clients.busy(one):
+                await commands.run(commands.fix(one))
+                await kill(one, "start")
+                if sequel == "continued":
+                    assert _is_joined(await _join(one, nodes=five))
+                else:
+                    await kill(one, "stop", "--undo")
+                    assert (await _join(one, "--undo", nodes=five)).status == 0
+            # on 2.10, the replicas of a scaled stream with interest retention can differ by an acknowledged message
+            one.records["alice", "EVENTS"].may_keep_more = version == OLDEST
+            await wait_for_peers(one.lab, len(five if sequel == "continued" else NODES))
+            assert await audit.after_change(one) == []
+
+    server = server_of(version)
     asyncio.run(scenario())
 
 

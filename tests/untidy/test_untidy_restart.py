@@ -143,9 +143,9 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
             ran = log.read_text().split()
             assert sorted(ran[-3:]) == sorted(before)
             assert ran[:-3] in ([], ran[-3:-2])
-            # a restarted replica with interest retention can keep more; a missing message is another complaint
-            surplus = "alice > EVENTS: the replicas differ in messages"
-            assert [each for each in await audit.audit(one, is_last=True) if not each.startswith(surplus)] == []
+            # with interest retention, a restarted replica can miss an acknowledgement
+            one.records["alice", "EVENTS"].may_keep_more = True
+            assert await audit.audit(one, is_last=True) == []
 
     server = server_of(version)
     asyncio.run(scenario())

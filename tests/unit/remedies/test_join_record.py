@@ -30,7 +30,7 @@ from symphony_doctor.workflows import join as workflow
 
 from .test_join_files import write
 
-_OLD = ServerState("node1", "ID", "2.12.8", "", (), frozenset(), 0, is_clustered=False)
+_OLD = ServerState("node1", "ID", "2.12.8", "", (), 0, is_clustered=False)
 _IN_MEMORY = StreamRecord("A", "TASKS", {"name": "TASKS", "storage": "memory", "num_replicas": 1}, 10, 1, 10)
 _ON_DISK = replace(_IN_MEMORY, account="B", config={**_IN_MEMORY.config, "storage": "file"})
 

@@ -22,7 +22,7 @@ def test_the_plan_counts_reservations_as_the_version_of_the_server_does(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, limited: set[str]
 ) -> None:
     """Before 2.12, a server multiplies max_bytes of every stream by the replicas of the changed one."""
-    state = ServerState("node1", "ID", version, "", (), frozenset(), 0, is_clustered=False)
+    state = ServerState("node1", "ID", version, "", (), 0, is_clustered=False)
     streams = tuple(
         StreamRecord("A", name, {"name": name, "num_replicas": 1, "max_bytes": size}, 0, 0, 0)
         for name, size in (("SMALL", MB), ("LARGE", 40 * MB))

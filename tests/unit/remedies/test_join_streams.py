@@ -21,7 +21,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 
 _CREATED = "2026-01-02T03:04:05.123456789Z"
 _ORDERS, _BILLING = "A/streams/ORDERS", "A/streams/ORDERS/obs/billing"
-_SERVER = ServerState("node1", "ID", "2.15.1", "", (), frozenset(), 0, is_clustered=False)
+_SERVER = ServerState("node1", "ID", "2.15.1", "", (), 0, is_clustered=False)
 
 
 def consumer(name: str = "billing", delivered: int = 7, **config: object) -> ConsumerRecord:
