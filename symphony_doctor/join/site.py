@@ -63,7 +63,7 @@ _PART: Final = 256
 
 _NO_MEMBER: Final = 10044
 _MEMBERS_CHANGE: Final = 10202
-"""Errors of the JetStream API: the server is no peer, and another change of the peers is in progress."""
+"""Error codes of the JetStream API: the server is not a member, and a change of members is in progress."""
 
 Tell = Callable[[str], None]
 Work = Callable[[Client, Sequence[StreamRecord]], Awaitable[None]]
@@ -430,7 +430,7 @@ class Site:
 
 
 async def _is_removed(system: Client, name: str) -> bool:
-    """Request the removal of a peer, and tell whether the meta leader has no such peer any more.
+    """Request the removal of a peer, and return true if the meta leader responds that it is not a member.
 
     Only this response proves it: a leader does not list the peers that it has not seen since its start.
     """

@@ -197,7 +197,7 @@ async def release(site: Site) -> None:
             raise JoinFailed("the meta group has no leader. Start all nodes that were in the cluster")
         if found := await site.objections(new, returns=False):
             raise JoinFailed(f"cannot stop the new nodes. {found[0].sentence}")
-        # until they are configured, the new nodes are no peers, and their disks have the streams of another identity
+        # until they are configured, the new nodes are not peers, and their disks can have streams of another identity
         await (site.stop(new) if site.record.phase is Phase.RECORDED else _dismiss(site, system, new))
         await site.remove_keys(system, len(site.nodes) - len(new))
 
