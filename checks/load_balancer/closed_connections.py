@@ -29,6 +29,7 @@ from symphony_doctor.api import (
 
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
 from ..common.cuts import Cut, Limit, find_cut
+from ..common.route_targets import are_connected
 from ..common.wording import listing
 from ..remedies.commands import edit, report
 
@@ -199,8 +200,10 @@ def _hosts_of_nodes(cluster: Cluster) -> set[str]:
 
 def _without_routes(cluster: Cluster) -> list[str]:
     """Return the running nodes of a cluster that have no route, and so no address at the end of one."""
-    routes, _ = known(cluster, lambda node: node.routes)
-    return [name for name, seen in routes.items() if not seen.value] if len(cluster.nodes) > 1 else []
+    if len(cluster.nodes) == 1:
+        return []
+    asked = (node for node in cluster.nodes if not isinstance(node.routes, Missing))
+    return [node.name for node in asked if not any(are_connected(node, other) for other in cluster.nodes)]
 
 
 def _failures(origin: ClientAddress, ending: Ending) -> list[ClientConnection]:

@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import ClientConnection, Cluster, Ending, Missing, Reason, Seen, Severity
+from symphony_doctor.model.server import Route, RouteConnection
 from symphony_doctor.sources.nats import closed
 from symphony_doctor.sources.nats.monitoring import Connz
 from symphony_doctor.testing import NOW, changed, healthy
@@ -161,9 +162,17 @@ def test_lb013_near_miss_the_doctor_on_a_node() -> None:
     assert silent("LB013", changed(cluster, "node1", greeting=Seen(greeting, "INFO")))
 
 
-def test_lb013_near_miss_a_node_without_routes() -> None:
+@pytest.mark.parametrize(
+    "own",
+    [(), (Route("node2", "node2", 1, (), configured=True, details=(RouteConnection(1, "node2", 0.002),)),)],
+    ids=["none", "one that is about to be refused"],
+)
+def test_lb013_near_miss_a_node_without_routes(own: tuple[Route, ...]) -> None:
     """Nothing tells that the address is that of the node, from which the doctor's visits fail handshakes."""
-    cluster = changed(having(attempts(IRREGULAR), nodes=1), "node1", routes=Seen((), "ROUTEZ"))
+    cluster = having(attempts(IRREGULAR), nodes=1)
+    for node in cluster.nodes:
+        others = tuple(each for each in node.routes.get() if each.remote_name != "node1")
+        cluster = changed(cluster, node.name, routes=Seen(own if node.name == "node1" else others, "ROUTEZ"))
     assert "address of a node without routes" in skipped("LB013", cluster)
 
 
