@@ -223,15 +223,16 @@ def lab_service(root: Path, before: str = "") -> str:
     return f"sh {script} {{action}} {{directory}}"
 
 
-def killing_service(root: Path, action: str, node: str = "*") -> str:
-    """Return a ``--service`` that kills the doctor in place of an action. That is its first ancestor but for shells."""
+def killing_service(root: Path, action: str, node: str = "*", condition: str = "true") -> str:
+    """Return a ``--service`` that kills the doctor in place of an action, if the shell code ``condition`` succeeds."""
+    # the doctor is the first ancestor that is not a shell
     return lab_service(
         root,
         "doctor=$PPID\n"
         "while grep -qx 'sh\\|dash\\|bash' /proc/$doctor/comm; do\n"
         "    doctor=$(awk '/^PPid/ { print $2 }' /proc/$doctor/status)\n"
         "done\n"
-        f'case "$1 $2" in "{action} "*/{node}) exec kill -9 $doctor;; esac',
+        f'case "$1 $2" in "{action} "*/{node}) {condition} && exec kill -9 $doctor;; esac',
     )
 
 

@@ -56,6 +56,11 @@ async def _join(
         command += [word for name in sorted(names) for word in ("--yes-destructive", name)]
 
 
+async def _kill(one: Site, service: str, *options: str, nodes: tuple[str, ...] = NODES) -> None:
+    """Run join with a service command that kills it."""
+    assert (await _join(one, *options, "--service", service, nodes=nodes)).status == -signal.SIGKILL
+
+
 def _expect_losses(one: Site, names: set[str], *, is_undo: bool) -> None:
     """Accept the losses that the servers cannot avoid. Any other is a fault, confirmed or not."""
     for (_, stream), record in one.records.items():
@@ -119,6 +124,26 @@ def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, 
             await _assert_instance(one, done, config)
 
     server = server_of(version)
+    asyncio.run(scenario())
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "moment",
+    [("stop", "node3"), ("stop", "node1"), ("start", "node1", '! grep -q ^cluster "$2/nats.config"')],
+    ids=["one node stopped", "no quorum", "files restored"],
+)
+def test_an_undo_that_is_killed_loses_nothing(tmp_path: Path, moment: tuple[str, ...]) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1) as one:
+            config = _config(one)
+            async with clients.busy(one):
+                assert _is_joined(await _join(one))
+                await _kill(one, killing_service(one.root, *moment), "--undo")
+                await asyncio.sleep(_DELAY)
+                done = await _join(one, "--undo")
+            await _assert_instance(one, done, config)
+
     asyncio.run(scenario())
 
 
@@ -201,19 +226,15 @@ def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequ
     """The join is killed when node4 is a peer. The undo is killed too, when it has stopped node4."""
     five = (*NODES, "node4", "node5")
 
-    async def kill(one: Site, action: str, *options: str) -> None:
-        done = await _join(one, *options, "--service", killing_service(one.root, action, "node5"), nodes=five)
-        assert done.status == -signal.SIGKILL
-
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
             async with clients.busy(one):
                 await commands.run(commands.fix(one))
-                await kill(one, "start")
+                await _kill(one, killing_service(one.root, "start", "node5"), nodes=five)
                 if sequel == "continued":
                     assert _is_joined(await _join(one, nodes=five))
                 else:
-                    await kill(one, "stop", "--undo")
+                    await _kill(one, killing_service(one.root, "stop", "node5"), "--undo", nodes=five)
                     assert (await _join(one, "--undo", nodes=five)).status == 0
             # on 2.10, the replicas of a scaled stream with interest retention can differ by an acknowledged message
             one.records["alice", "EVENTS"].may_keep_more = version == OLDEST
@@ -225,12 +246,19 @@ def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequ
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "encrypted"])
-def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, *, encrypted: bool) -> None:
+@pytest.mark.parametrize("variant", ["plain", "encrypted", "killed"])
+def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, variant: str) -> None:
     """The dead node has no single copy: join puts them all on the first node."""
+    replace, nodes = ("--replace", "node3"), ("node1", "node2", "node4")
+
+    async def kill_twice(one: Site) -> None:
+        """Kill the join before the new node starts, and when the dead one has been removed."""
+        await _kill(one, killing_service(one.root, "start"), *replace, nodes=nodes)
+        removed = partial(_reaches, one, Phase.STARTED)
+        assert (await _join(one, *replace, nodes=nodes, stop_when=removed)).status == -signal.SIGKILL
 
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=1, encrypted=encrypted) as one:
+        async with site.running(tmp_path / "lab", nodes=1, encrypted=variant == "encrypted") as one:
             async with clients.busy(one):
                 assert _is_joined(await _join(one))
                 before = await audit.replica_counts(one)
@@ -240,7 +268,9 @@ def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, *, encrypted: bool)
                 lab.save()
                 shutil.rmtree(one.root / "node3")
                 await sample_data.wait_settled(lab, ["node1", "node2"])
-                done = await _join(one, "--replace", "node3", nodes=("node1", "node2", "node4"))
+                if variant == "killed":
+                    await kill_twice(one)
+                done = await _join(one, *replace, nodes=nodes)
             assert _is_joined(done)
             assert await audit.after_change(one) == []
             assert await audit.replica_counts(one) == before
