@@ -317,6 +317,8 @@ class ReportV1(Struct, frozen=True):
     next_command: str | None = None
     verified: VerifiedV1 | None = None
     probe: ProbeV1 | None = None
+    differences: list[str] = field(default_factory=list)
+    pending_restart: str | None = None
 
 
 def to_json(report: Report) -> str:
@@ -370,6 +372,8 @@ def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
         next_command=writable(shell_line(*report.next_command)) if report.next_command else None,
         verified=_verified(report.overview.verified) if report.overview.verified is not None else None,
         probe=_probe(report.overview.probe) if report.overview.probe is not None else None,
+        differences=writable_all(report.differences),
+        pending_restart=writable(shell_line(*report.pending_restart)) if report.pending_restart else None,
     )
 
 
@@ -503,6 +507,8 @@ def _members(value: object) -> dict[str, object]:
             "interrupted": value.interrupted,
             "verified": value.verified,
             "probe": value.probe,
+            "differences": value.differences,
+            "pending_restart": value.pending_restart,
         }
         return {name: member for name, member in members.items() if there.get(name, True)}
     return members

@@ -26,7 +26,7 @@ def status_of(report: Report) -> PluginStatus:
     worst = max((found.severity for found in report.findings), default=Severity.INFO)
     if worst >= Severity.ERROR:
         return PluginStatus.CRITICAL
-    if worst is Severity.WARNING:
+    if worst is Severity.WARNING or report.pending_restart:
         return PluginStatus.WARNING
     doubtful = report.is_unproven or report.problems or report.results_of(Status.CRASHED) or report.is_partial
     return PluginStatus.UNKNOWN if doubtful else PluginStatus.OK

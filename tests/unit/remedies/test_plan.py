@@ -450,3 +450,9 @@ def test_a_difference_of_the_ledger_is_never_followed_by_healthy() -> None:
     text = verdict(differing).text
     assert text == "The repair left 1 difference from the state before it"
     assert exit_status(differing, Severity.ERROR) != 0
+
+
+def test_a_pending_restart_is_a_warning_in_nagios() -> None:
+    report = diagnose(installed_checks(), healthy())
+    pending = replace(report, pending_restart=("symphony-doctor", "restart", "node2"))
+    assert [exit_status(each, Severity.ERROR, format_="nagios") for each in (report, pending)] == [0, 1]

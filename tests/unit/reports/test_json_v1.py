@@ -62,6 +62,16 @@ def test_an_interrupted_run_says_so_and_another_one_does_not() -> None:
     assert cut_short == written(report)
 
 
+def test_a_repair_that_is_not_complete_says_so() -> None:
+    report = builder.report()
+    restart = ("symphony-doctor", "restart", "node 2")
+    document = written(replace(report, differences=("stream ORDERS lacks 2 messages",), pending_restart=restart))
+
+    assert document.pop("differences") == ["stream ORDERS lacks 2 messages"]
+    assert document.pop("pending_restart") == "symphony-doctor restart 'node 2'"
+    assert document == written(report)
+
+
 def test_the_keys_and_their_order_are_the_contract() -> None:
     document = written(builder.report(builder.account_missing()))
 
