@@ -91,7 +91,7 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
     found = [
         *_one_sided(sides),
         *_wrong_host(cluster, routes),
-        *_out_of_time(routes, cluster.observed_at),
+        *_out_of_time(cluster, routes),
         *_wrong_usage(cluster, sides),
         *(chain_finding(cluster, chains, _effect(cluster, nodes_of(chains))) for chains in by_issuer(incomplete)),
         *_untrusted(cluster, sides, nodes_of(incomplete)),
@@ -101,10 +101,13 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _effect(cluster: Cluster, names: tuple[str, ...]) -> str:
     """Return the consequence of a refused certificate. Open routes outlast it."""
-    nodes = [node for node in cluster.nodes if node.name in names]
-    if any(are_connected(node, other) for node in nodes for other in cluster.nodes if other is not node):
+    if any(_is_connected(cluster, node) for node in cluster.nodes if node.name in names):
         return f"The routes are still up, but {listing(names)} cannot rejoin the cluster after a restart."
     return f"The servers refuse new routes to and from {listing(names)}."
+
+
+def _is_connected(cluster: Cluster, node: Node) -> bool:
+    return any(are_connected(node, other) for other in cluster.nodes if other is not node)
 
 
 def _logged(cluster: Cluster) -> Iterator[Finding]:
@@ -328,13 +331,25 @@ def _has_no_route(node: Node) -> bool:
     return isinstance(node.routes, Seen) and not node.routes.value
 
 
-def _out_of_time(routes: _Routes, now: float) -> Iterator[Finding]:
-    late: dict[str, tuple[Certificate, str, dict[str, str]]] = {}
+def _presented(cluster: Cluster, routes: _Routes) -> Iterator[tuple[str, str, Certificate]]:
+    """Yield node, place and certificate of each route port.
+
+    No route of a node leads to its own port. So on the host of a node without routes, its file is the evidence.
+    """
+    for node in cluster.nodes:
+        entries = [each for each in _of_routes(node) if each.port is Port.ROUTE]
+        if cluster.size > 1 and node.is_up and not _is_connected(cluster, node) and not any(e.live for e in entries):
+            yield from ((node.name, e.where, e.certificate.value) for e in entries if isinstance(e.certificate, Seen))
     for _, route, certificate in _shown(routes):
-        said = validity(certificate.not_before, certificate.not_after, now, 0)
+        yield from ((target, route.address, certificate) for target in route.targets)
+
+
+def _out_of_time(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
+    late: dict[str, tuple[Certificate, str, dict[str, str]]] = {}
+    for node, address, certificate in _presented(cluster, routes):
+        said = validity(certificate.not_before, certificate.not_after, cluster.observed_at, 0)
         if said is not None:
-            for target in route.targets:
-                late.setdefault(certificate.digest, (certificate, said[1], {}))[2][target] = route.address
+            late.setdefault(certificate.digest, (certificate, said[1], {}))[2][node] = address
     for digest, (certificate, words, places) in sorted(late.items()):
         nodes = tuple(sorted(places))
         yield Finding(

@@ -40,7 +40,6 @@ SAME = {"route-partition": "RT003", "dead-host": "QU004"}
 
 SYMPTOMS = {
     "absent-replica": {"JS002"},
-    "certificate-expired": {"RT006"},
     "certificate-host": {"LG004"},
     "config-pitfall": {"CF009"},
     "foreign-jwt": {"AC009"},

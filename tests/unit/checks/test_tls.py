@@ -195,6 +195,27 @@ def test_rt007_fault_out_of_time(days: int) -> None:
     assert finding.evidence[0].where == "node2:6222"
 
 
+def with_own_file(days: float, port: Port = Port.ROUTE, *, is_cut_off: bool = True) -> Cluster:
+    """Return the view from the host of node2: its certificate is known only from its file."""
+    path = "/node2/server.pem"
+    entry = PortCertificate(port, path, Seen(certificate("node2", days=days, digest="own"), path), live=False)
+    cluster = changed(with_tls(), "node2", certificates=Seen((entry,), ""))
+    for node in cluster.nodes if is_cut_off else ():
+        cluster = changed(cluster, node.name, routes=Seen((), "ROUTEZ"))
+    return cluster
+
+
+def test_rt007_fault_own_expired_file() -> None:
+    assert found(with_own_file(-1)) == [("own", ("node2",))]
+
+
+def test_rt007_near_miss_own_file() -> None:
+    """The file is valid, belongs to another port, or does not keep the node from having routes."""
+    assert found(with_own_file(1)) == []
+    assert found(with_own_file(-1, Port.UI)) == []
+    assert found(with_own_file(-1, is_cut_off=False)) == []
+
+
 @pytest.mark.parametrize(
     ("host", "names"),
     [
