@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from msgspec import Struct
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -105,12 +106,29 @@ def ongoing_complaints(
     silent_seconds: float,
 ) -> Iterator[Complaint]:
     """Give the complaints of one kind that still go on, node by node."""
+    for each, end in _complaints(cluster, logs, kind):
+        if _goes_on(each.log, each.event, end, lasts_seconds, silent_seconds):
+            yield each
+
+
+def complaints_of_missing_routes(cluster: Cluster) -> Iterator[Complaint]:
+    """Yield the route errors of the last minute, for a caller that knows that a route is missing.
+
+    Routes that the log shows as open do not end an error here: they may have been refused since the log was read.
+    """
+    for each, end in _complaints(cluster, current_logs(cluster)[0], LogKind.ROUTE):
+        if _goes_on(each.log, replace(each.event, routes_since=0), end, lasts=0, silent=60):
+            yield each
+
+
+def _complaints(
+    cluster: Cluster, logs: Mapping[str, Seen[tuple[Log, ...]]], kind: LogKind
+) -> Iterator[tuple[Complaint, float | None]]:
+    """Yield all complaints of one kind, each with the end of its log."""
     for node in cluster.nodes:
         for log in logs[node.name].value if node.name in logs else ():
             end = end_of(cluster, node, log)
-            for event in log.events:
-                if event.kind is kind and _goes_on(log, event, end, lasts_seconds, silent_seconds):
-                    yield Complaint(node.name, log, event)
+            yield from ((Complaint(node.name, log, event), end) for event in log.events if event.kind is kind)
 
 
 def _goes_on(log: Log, event: LogEvent, end: float | None, lasts: float, silent: float) -> bool:

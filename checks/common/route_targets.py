@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from itertools import permutations
+
 from symphony_doctor.api import (
     LOOPBACK_HOSTS,
     Cluster,
@@ -66,6 +69,24 @@ def address_of(cluster: Cluster, name: str) -> str | None:
 def are_connected(one: Node, other: Node) -> bool:
     """Return whether either server reports a route to the other, and the other has not refused it."""
     return _has_route(one, other) or _has_route(other, one)
+
+
+def is_connected(cluster: Cluster, node: Node) -> bool:
+    """Return whether a server has a route to any other one."""
+    return any(are_connected(node, other) for other in cluster.nodes if other is not node)
+
+
+def nodes_apart(cluster: Cluster, names: Collection[str]) -> tuple[str, ...]:
+    """Return both ends of each route that is missing between a named node and another running one."""
+    ends = {
+        each.name
+        for one, other in permutations((node for node in cluster.nodes if node.is_up), 2)
+        if one.name in names and isinstance(one.routes, Seen) and not are_connected(one, other)
+        # RT002 reports nodes that know each other only from a third node
+        if other.name not in wrong_routes(cluster, one)[1]
+        for each in (one, other)
+    }
+    return tuple(sorted(ends))
 
 
 def _has_route(one: Node, other: Node) -> bool:

@@ -24,12 +24,14 @@ from symphony_doctor.api import (
     known,
 )
 
-from ..common.ongoing_complaints import current_logs, ongoing_complaints
-from ..common.route_targets import are_connected
+from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
+from ..common.route_targets import are_connected, is_connected, nodes_apart
 from ..common.wording import comparable_secrets, listing, model_of, verb
 from ..remedies.commands import edit, with_action
 
 _SECRETS = frozenset({"user", "username", "password", "pass", "token"})
+_REFUSALS = ("Authorization Violation", "authentication error - User")
+"""Log lines at both ends of a route. Without a user, the second can come from TLS on one side only."""
 
 
 @check(
@@ -48,7 +50,8 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: cluster.authorization and the credentials in cluster.routes are compared between the nodes. The log
     contains 'Authorization Violation', or a node uses the same credentials for two nodes that require different ones.
-    While the servers are connected, there is no finding.
+    If some files were not read, that log line and a missing route are enough. While the servers are connected, there is
+    no finding.
 
     What else it could be: the password is being changed, and not all nodes have the new one yet.
 
@@ -99,6 +102,28 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=(_share_credentials(odd, model),),
         )
         return
+    if len(settings) < len(cluster.nodes):
+        yield from _logged(cluster)
+
+
+def _logged(cluster: Cluster) -> Iterator[Finding]:
+    """Report missing routes whose login is refused, according to a log."""
+    every = complaints_of_missing_routes(cluster)
+    refused = [each for each in every if any(line in each.event.text for line in _REFUSALS)]
+    logging = sorted({each.node for each in refused})
+    apart = nodes_apart(cluster, logging)
+    if not apart:
+        return
+    alone = tuple(node.name for node in cluster.nodes if node.name in apart and not is_connected(cluster, node))
+    nodes = alone or apart
+    yield Finding(
+        title=f"The user or password for the routes of {listing(nodes)} is refused",
+        detail=f"The log of {listing(logging)} reports failed logins. Use --ssh to compare the files.",
+        subject=Subject("cluster", "cluster.authorization"),
+        nodes=nodes,
+        evidence=tuple(each.entry("accepted routes") for each in refused),
+        remedies=(_share_credentials(nodes, None),),
+    )
 
 
 def _share_credentials(nodes: tuple[str, ...], model: str | None) -> Remedy:

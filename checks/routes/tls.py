@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from itertools import permutations
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -18,7 +17,6 @@ from symphony_doctor.api import (
     Inspect,
     Iterator,
     Kind,
-    LogKind,
     Missing,
     Node,
     NodePath,
@@ -41,8 +39,8 @@ from symphony_doctor.api import (
 
 from ..common.chains import by_issuer, chain_finding, nodes_of
 from ..common.handshakes import handshake_cause
-from ..common.ongoing_complaints import current_logs, ongoing_complaints
-from ..common.route_targets import are_connected, host_of, wrong_routes
+from ..common.ongoing_complaints import complaints_of_missing_routes
+from ..common.route_targets import host_of, is_connected, nodes_apart
 from ..common.trust import renew, validity
 from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit
@@ -101,38 +99,25 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _effect(cluster: Cluster, names: tuple[str, ...]) -> str:
     """Return the consequence of a refused certificate. Open routes outlast it."""
-    if any(_is_connected(cluster, node) for node in cluster.nodes if node.name in names):
+    if any(is_connected(cluster, node) for node in cluster.nodes if node.name in names):
         return f"The routes are still up, but {listing(names)} cannot rejoin the cluster after a restart."
     return f"The servers refuse new routes to and from {listing(names)}."
 
 
-def _is_connected(cluster: Cluster, node: Node) -> bool:
-    return any(are_connected(node, other) for other in cluster.nodes if other is not node)
-
-
 def _logged(cluster: Cluster) -> Iterator[Finding]:
     """Report the cause that the logs state for a missing route, where the certificates do not show it."""
-    logs, _ = current_logs(cluster)
-    stated = handshake_cause(ongoing_complaints(cluster, logs, LogKind.ROUTE, lasts_seconds=0, silent_seconds=60))
+    stated = handshake_cause(complaints_of_missing_routes(cluster))
     if stated is None:
         return
     cause, complaints = stated
     logging = {each.node for each in complaints}
-    apart = {
-        each.name
-        for one, other in permutations((node for node in cluster.nodes if node.is_up), 2)
-        if one.name in logging and isinstance(one.routes, Seen) and not are_connected(one, other)
-        # RT002 reports nodes that know each other only from a third node
-        if other.name not in wrong_routes(cluster, one)[1]
-        for each in (one, other)
-    }
-    if apart:
+    if apart := nodes_apart(cluster, logging):
         peers = listing(sorted({each.event.peer for each in complaints}))
         yield Finding(
             title=f"Routes fail because {cause.words}",
             detail=f"The log of {listing(sorted(logging))} reports this for {peers}.",
             subject=Subject("route", "TLS in the log"),
-            nodes=tuple(sorted(apart)),
+            nodes=apart,
             evidence=tuple(each.entry("a TLS handshake that succeeds") for each in complaints),
             remedies=(cause.remedy,),
         )
@@ -338,7 +323,7 @@ def _presented(cluster: Cluster, routes: _Routes) -> Iterator[tuple[str, str, Ce
     """
     for node in cluster.nodes:
         entries = [each for each in _of_routes(node) if each.port is Port.ROUTE]
-        if cluster.size > 1 and node.is_up and not _is_connected(cluster, node) and not any(e.live for e in entries):
+        if cluster.size > 1 and node.is_up and not is_connected(cluster, node) and not any(e.live for e in entries):
             yield from ((node.name, e.where, e.certificate.value) for e in entries if isinstance(e.certificate, Seen))
     for _, route, certificate in _shown(routes):
         yield from ((target, route.address, certificate) for target in route.targets)

@@ -46,7 +46,6 @@ SYMPTOMS = {
     "operator-differs": {"AC009", "JS003"},
     "replica-diverged": {"JS003"},
     "resolver-memory": {"JS003"},
-    "route-password": {"RT006", "LG004"},
     "route-tls-one-side": {"RT006", "LG004"},
     "system-account-differs": {"ID007", "RT006", "DL001"},
     "too-few-files": {"SV006"},
@@ -120,6 +119,9 @@ def diagnose(lab: HostLab, made: MadeFault, access: str, place: str) -> Done:
     other = next((name for name in names if name not in made.nodes), names[0])
     own = next((name for name in made.nodes if name in names), other)
     options = [*FAULTS[made.fault].options, *(["--ssh"] * (place == SSH)), *(["--no-seeds"] * (access == "meta log"))]
+    if made.fault == "route-password":
+        # the refused servers reconnect without a pause, and a busy machine then needs long for their journal
+        options += ["--timeout", "30s"]
     return lab[own if place == FAULTY else other].doctor(f"run --json {' '.join(options)}")
 
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+from msgspec.structs import replace
+
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.log import LogEvent, LogKind
 from symphony_doctor.model.server import Route, RouteConnection
 from symphony_doctor.testing import NOW, changed, healthy
@@ -113,3 +116,39 @@ def test_rt008_near_miss_nothing_proves_it(tmp_path: Path) -> None:
     cluster = tree(tmp_path / "asked", every("spring"), {"node1": "spring", "node2": "spring"}).cluster()
     assert all(isinstance(node.log, Missing) for node in cluster.nodes)
     assert skipped("RT008", cluster)
+
+
+def from_node1(cluster: Cluster, event: LogEvent) -> Cluster:
+    """Return the view from the host of node1: the files and logs of the others were not read."""
+    unread = Missing(State.NOT_ASKED, "its files were not read")
+    for name in ("node2", "node3"):
+        cluster = changed(cluster, name, nats_config=unread, log=unread)
+    return changed(cluster, "node1", log=Seen((log("node1", event),), "nats.log"))
+
+
+def without_routes_to_node3() -> Cluster:
+    cluster = changed(healthy(), "node3", routes=Seen((), "ROUTEZ"))
+    for name, other in (("node1", "node2"), ("node2", "node1")):
+        cluster = changed(cluster, name, routes=Seen((Route(other, other, 4, (), configured=True),), "ROUTEZ"))
+    return cluster
+
+
+@pytest.mark.parametrize("line", ["Route Error 'Authorization Violation'", 'authentication error - User "route"'])
+def test_rt008_fault_in_the_log_of_one_host(line: str) -> None:
+    finding = only("RT008", from_node1(without_routes_to_node3(), replace(REFUSED, text=line)))
+    assert (finding.title, finding.nodes) == ("The user or password for the routes of node3 is refused", ("node3",))
+    assert finding.remedies[0].action is None
+
+
+def test_rt008_fault_in_a_log_that_was_read_between_two_refusals() -> None:
+    """The log ends with new routes, and the diagnosis took some seconds after it was read."""
+    event = replace(REFUSED, last_at=NOW - 8, routes_since=3)
+    assert only("RT008", from_node1(without_routes_to_node3(), event)).nodes == ("node3",)
+
+
+def test_rt008_near_miss_in_the_log_of_one_host() -> None:
+    """All routes are up, the line is old, or it comes from a TLS handshake with a server without TLS."""
+    apart = without_routes_to_node3()
+    assert skipped("RT008", from_node1(healthy(), REFUSED))
+    assert skipped("RT008", from_node1(apart, replace(REFUSED, first_at=NOW - 900, last_at=NOW - 800)))
+    assert skipped("RT008", from_node1(apart, replace(REFUSED, text="authentication error")))
