@@ -135,6 +135,7 @@ def without_routes_to_node3() -> Cluster:
 
 @pytest.mark.parametrize("line", ["Route Error 'Authorization Violation'", 'authentication error - User "route"'])
 def test_rt008_fault_in_the_log_of_one_host(line: str) -> None:
+    """Only the files of one node were read, and its log reports the refusal."""
     finding = only("RT008", from_node1(without_routes_to_node3(), replace(REFUSED, text=line)))
     assert (finding.title, finding.nodes) == ("The user or password for the routes of node3 is refused", ("node3",))
     assert finding.remedies[0].action is None

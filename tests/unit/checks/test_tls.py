@@ -206,6 +206,7 @@ def with_own_file(days: float, port: Port = Port.ROUTE, *, is_cut_off: bool = Tr
 
 
 def test_rt007_fault_own_expired_file() -> None:
+    """A node has no routes, and its own certificate file has expired."""
     assert found(with_own_file(-1)) == [("own", ("node2",))]
 
 
