@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import combinations
 
 from msgspec import Struct
-from symphony_doctor.api import Cluster, Iterator, Node, Route, Seen, Server
+from symphony_doctor.api import Cluster, Evidence, Iterator, Missing, Node, Reason, Route, Seen, Server
 
 
 class RouteEnd(Struct, frozen=True):
@@ -16,13 +16,20 @@ class RouteEnd(Struct, frozen=True):
     route: Route
 
 
+def counted_routes(node: Node) -> Evidence[tuple[Route, ...]]:
+    """Return the routes of a node if their connections are known. Responses to STATZ show only that a route exists."""
+    if isinstance(node.routes, Seen) and node.routes.where == "STATZ":
+        return Missing.of(Reason.UNKNOWN, detail="the connections of its routes")
+    return node.routes
+
+
 def route_ends(cluster: Cluster) -> Iterator[tuple[RouteEnd, RouteEnd]]:
     """Yield both ends of each route. Servers with different identities refuse some connections, and are left out."""
     ends = {
         (node.server.value.server_id, route.remote_id): RouteEnd(node, node.server.value, route)
         for node in cluster.nodes
-        if isinstance(node.server, Seen) and isinstance(node.routes, Seen)
-        for route in node.routes.value
+        if isinstance(node.server, Seen) and isinstance(routes := counted_routes(node), Seen)
+        for route in routes.value
     }
     servers = [node.server.value for node in cluster.nodes if isinstance(node.server, Seen)]
     for one, other in combinations(servers, 2):

@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     size_words,
 )
 
-from ..common.route_pools import RouteEnd, expected_connections, lacks_connections, route_ends
+from ..common.route_pools import RouteEnd, counted_routes, expected_connections, lacks_connections, route_ends
 from ..common.samples import seconds_between
 from ..common.wording import DIVIDED, ISOLATED, SLOW_SERVER, account_words, listing
 from ..remedies.commands import report, restart
@@ -37,7 +37,7 @@ _PING_SECONDS = 30
 
 
 def _gaps(cluster: Cluster) -> Iterator[Gap]:
-    yield from known(cluster, lambda node: node.routes)[1]
+    yield from known(cluster, counted_routes)[1]
     yield from known(cluster, lambda node: node.server)[1]
 
 

@@ -391,6 +391,9 @@ def _with(node: Node, answered: ServerAnswers) -> Node:
         )
         if getattr(answered, name) != NOT_ASKED and not isinstance(getattr(node, name), Seen)
     }  # fmt: skip
+    if isinstance(answered.routes, Seen) and node.routes.where == "STATZ":
+        # responses to a ping show only that a route exists
+        changes["routes"] = answered.routes
     changes["certificates"] = Seen((*evidence_of(node), *answered.certificates), "")
     known_from = node.known_from
     if answered.server_name is not None and "nats" not in known_from:

@@ -46,6 +46,7 @@ SYMPTOMS = {
     "operator-differs": {"AC009", "JS003"},
     "replica-diverged": {"JS003"},
     "resolver-memory": {"JS003"},
+    "route-password": {"LG004"},
     "route-tls-one-side": {"RT006", "LG004"},
     "system-account-differs": {"ID007", "RT006", "DL001"},
     "too-few-files": {"SV006"},

@@ -11,7 +11,7 @@ from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen, Sta
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import MetaPeer
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.server import DiskWaits
+from symphony_doctor.model.server import DiskWaits, Ping, Route
 from symphony_doctor.sources.host.process_pressure import NO_PROCESS
 from symphony_doctor.sources.observation import Observation, RouteProbe, ServerAnswers
 from symphony_doctor.testing import OPERATOR, SYSTEM, USER, log
@@ -219,3 +219,12 @@ def test_a_server_that_loads_is_told_from_one_that_died_while_it_did() -> None:
         assert found.running.get().loading == loading
     up = assembled([files(node, log=logs, disk_waits=Seen(DiskWaits(0, 9, 2.0), "")), answers(node), *rest])
     assert all(each.is_up for each in up.nodes)
+
+
+def test_routez_before_the_responses_to_a_ping() -> None:
+    """Of a peer on another host, both the monitoring port and an ordinary account can report the routes."""
+    _, two, _ = nodes()
+    ping = Ping(two.server.get().server_id, "node2", "2.15.0", "c", 0.0, 0.001)
+    routes = tuple(Route(each.remote_name, each.remote_id, 1, (), configured=False) for each in two.routes.get())
+    pinged = ServerAnswers("", ping=Seen(ping, "STATZ"), routes=Seen(routes, "STATZ"))
+    assert node2(pinged, replace(answers(two), directory=None)).routes == two.routes

@@ -12,7 +12,7 @@ from symphony_doctor.api import Cluster, ConfiguredRoute, RouteConnection, Seen,
 from symphony_doctor.sources.nats import monitoring
 from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy
 
-from .judging import found, only, silent, with_log
+from .judging import found, only, silent, skipped, with_log
 
 HOUR = 3600.0
 
@@ -70,6 +70,15 @@ def test_rt011_near_miss_other_pool_sizes() -> None:
     """Two servers use the larger of their pools, and one connection if either has no pool."""
     assert silent("RT011", between(serving(pooled(2), "node1", route_pool_size=5), connections=6))
     assert silent("RT011", between(serving(pooled(2), "node1", route_pool_size=-1), connections=1, accounts=()))
+
+
+def test_rt011_near_miss_routes_known_only_from_pings() -> None:
+    """The responses to an ordinary account show that a route exists, but not its connections."""
+    cluster = between(pooled(2), connections=1, accounts=())
+    assert only("RT011", cluster)
+    for node in cluster.nodes:
+        cluster = changed(cluster, node.name, routes=Seen(node.routes.get(), "STATZ"))
+    assert skipped("RT011", cluster)
 
 
 def test_rt011_near_miss_a_route_that_is_new_or_refused() -> None:
