@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
+from itertools import combinations, permutations
 from typing import Final
 
 from msgspec import Struct
@@ -94,7 +95,7 @@ class Copies:
         """The streams whose copies look different in the only sample. A second one decides whether they are."""
         if self._earlier is not None:
             return ()
-        decided = {(each.stream.account, each.stream.name) for each in self.votes}
+        decided = {(each.stream.account, each.stream.name) for each in self.votes if not self._lacks_witness(each)}
         return tuple(
             each for each in self._unequal if (each.account, each.name) not in decided and self._is_doubtful(each)
         )
@@ -177,12 +178,19 @@ class Copies:
     def _is_doubtful(self, stream: Stream) -> bool:
         comparison = self._comparison(stream)
         leader = comparison.copies.get(self._leader(stream))
-        return leader is not None and any(
-            (copy.is_current and comparison.is_behind_for_long(leader, copy))
-            or comparison.seems_to_lack(copy, leader)
-            or (copy.node in self._healthy and comparison.seems_to_lack(leader, copy))
-            for copy, _ in self._followers(stream, comparison.copies)
+        if leader is None:
+            return False
+        followers = [copy for copy, _ in self._followers(stream, comparison.copies)]
+        return any(each.is_current and comparison.is_behind_for_long(leader, each) for each in followers) or any(
+            (other is leader or other.node in self._healthy) and comparison.seems_to_lack(one, other)
+            for one, other in permutations((leader, *followers), 2)
         )
+
+    def _lacks_witness(self, vote: Vote) -> bool:
+        """Tell whether a contested vote lacks a replica that may be only a moment behind, and could decide it."""
+        voted = {each.node for each in (*vote.kept, *vote.odd)}
+        followers = self._followers(vote.stream, self.of(vote.stream))
+        return vote.is_contested and any(copy.node not in voted for copy, _ in followers)
 
     def _followers(self, stream: Stream, copies: Mapping[str, Copy]) -> Iterator[tuple[Copy, Replica]]:
         """Yield the copies that servers report of the replicas which the leader can reach."""
@@ -224,21 +232,20 @@ class Copies:
                 and (each.is_current or (each.last > leader.last and each.node in self._healthy))
             )
         ]
-        if not differing:
-            return None
         voters = [leader, *(each for each in followers if each.is_current or each in differing)]
+        # a leader that responds late can seem to agree with two replicas that differ
+        if not differing and not any(comparison.differs(one, other) for one, other in combinations(voters[1:], 2)):
+            return None
         if comparison.is_consumed:
             voters = [each for each in voters if not self._has_leftovers(each, voters, comparison)]
         whole = [each for each in voters if not any(comparison.has_own(other, each) for other in voters)]
-        sides = ([other for other in voters if not comparison.differs(each, other)] for each in whole or voters)
-        kept = max(sides, key=len, default=[])
+        kept = max((comparison.side(each, voters) for each in whole or voters), key=len, default=[])
         if comparison.is_consumed:
             # if acknowledgements remove messages, the larger copy can be the outdated one
-            equal = ([other for other in voters if not comparison.differs(each, other)] for each in voters)
-            kept = max((kept, *equal), key=len)
+            kept = max((kept, *(comparison.side(each, voters) for each in voters)), key=len)
             shortest = max(voters, key=lambda each: each.removed, default=leader)
             if any(self._may_be_consumed(stream, each, shortest) for each in kept):
-                kept = [each for each in voters if not comparison.differs(shortest, each)]
+                kept = comparison.side(shortest, voters)
         odd = tuple(each for each in voters if each not in kept)
         if not odd:
             return None

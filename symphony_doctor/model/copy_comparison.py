@@ -11,7 +11,7 @@ another copy without being further in the log.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -150,6 +150,18 @@ class Comparison:
         if self._is_in_motion(one, other):
             return self._has_lost(one, other) or self._has_lost(other, one)
         return is_other_history(one, other) or is_other_history(other, one)
+
+    def side(self, one: Copy, copies: Iterable[Copy]) -> list[Copy]:
+        """Return the copies that agree with ``one``, without those that lack messages of another of them.
+
+        While clients write, a server that responds late can seem to agree with a whole copy and with a short one.
+        """
+        alike = [each for each in copies if not self.differs(one, each)]
+        return [
+            each
+            for each in alike
+            if each is one or not any(self.has_own(other, each) and self.differs(other, each) for other in alike)
+        ]
 
     def has_own(self, one: Copy, other: Copy) -> bool:
         """Tell whether the numbers show that ``one`` has messages that ``other`` lacks, and will not get."""

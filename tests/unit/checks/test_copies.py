@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import permutations
 
 import pytest
 from msgspec.structs import replace
@@ -249,6 +250,45 @@ def test_js016_fault_the_leader_reports_a_busy_replica_as_not_current() -> None:
 
     cluster = written((WHOLE, WHOLE, SHORT), ((230, 1, 230), (230, 1, 230), (197, 1, 230)))
     assert only("JS016", with_streams(cluster, lagging)).nodes == ("node3",)
+
+
+def behind(cluster: Cluster, node: str, **how: object) -> Cluster:
+    """Let the leader report a replica as not current."""
+
+    def change(_: str, state: StreamState) -> StreamState:
+        late = {"current": False, "lag": 1, "active": 0.6} | how
+        return replace(state, replicas=tuple(replace(e, **late) if e.name == node else e for e in state.replicas))
+
+    return with_streams(cluster, change)
+
+
+def test_a_replica_that_is_a_moment_behind_does_not_leave_the_decision_to_a_person() -> None:
+    """Seen on a busy server. Only node2 can confirm that the gaps of the leader are overwritten keys."""
+    before = ((81, 1, 223), (81, 1, 238), (68, 1, 222))
+    first = behind(with_numbers({FIRST: before}, ago=0.1, **BUCKET), "node2")
+    assert unconfirmed([judge("JS016", first)])
+    second = behind(written(before, ((81, 1, 397), (81, 1, 398), (68, 1, 395)), **BUCKET), "node2")
+    finding = only("JS016", second)
+    assert (finding.title, finding.decision) == (f"Stream {FIRST} lacks messages on node3", "")
+
+
+def test_no_second_sample_waits_for_a_replica_that_is_offline() -> None:
+    copies = ((81, 1, 223), (81, 1, 200), (68, 1, 222))
+    outcome = judge("JS016", behind(with_numbers({FIRST: copies}, ago=0.1, **BUCKET), "node2", offline=True))
+    assert [bool(each.decision) for each in outcome.findings] == [True]
+    assert not unconfirmed([outcome])
+
+
+@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+def test_js016_fault_a_server_that_responds_late_seems_to_agree_with_both_other_copies(order: tuple[int, ...]) -> None:
+    """Seen on a busy server. It is further in the log by more messages than the short copy lacks."""
+    before, now = ((81, 1, 459), (81, 1, 481), (68, 1, 459)), ((81, 1, 554), (81, 1, 571), (68, 1, 554))
+    first, second = (tuple(sample[at] for at in order) for sample in (before, now))
+    assert asks_again(first, **BUCKET)
+    assert (
+        only("JS016", written(first, second, **BUCKET)).title
+        == f"Stream {FIRST} lacks messages on {NODES[order.index(2)]}"
+    )
 
 
 def test_js016_fault_the_server_of_the_short_copy_is_unhealthy_for_another_reason() -> None:
