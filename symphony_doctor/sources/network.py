@@ -89,7 +89,9 @@ class _Network:
         greeter = Greetings(greetings, request.seconds, self._tls)
         self._finder = ServerFinder(together, greeter, reading.control, request.seconds)
         self._routes = route_addresses(files, outside)
-        most = max((len(each.cluster.routes) for each in self._configs if each.cluster is not None), default=0)
+        blocks = [each.cluster for each in self._configs if each.cluster is not None]
+        self._has_plain_routes = bool(blocks) and not any(each.has_tls for each in blocks)
+        most = max((len(each.routes) for each in blocks), default=0)
         self._lacks_nodes = len(self._configs) <= most or not self._configs
         self._users: list[tuple[Credentials, Means]] = []
         self.found: list[Observation] = []
@@ -176,7 +178,7 @@ class _Network:
             if isinstance(each.nats_config, Missing)
         )
         seconds = brief(self._request.seconds) if is_silent else self._request.seconds
-        greeting = partial(info.greet_route, *place, Deadline.after(seconds))
+        greeting = partial(info.greet_route, *place, Deadline.after(seconds), is_plain=self._has_plain_routes)
         answer = await self._do(
             "routes", f"connecting to {format_address(host, port)}", seconds, greeting, lambda _: None
         )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from math import inf
 from pathlib import Path
 from typing import Generic, TypeAlias, TypeVar
 
@@ -92,10 +93,15 @@ def greeting_of(info: Info, *, tls_first: bool) -> Greeting:
     )
 
 
-async def greet_route(host: str, port: int, deadline: Deadline) -> PortGreeting[RouteGreeting]:
+async def greet_route(
+    host: str, port: int, deadline: Deadline, *, is_plain: bool = False
+) -> PortGreeting[RouteGreeting]:
     """Read the greeting of a route port: it names the server behind the address.
 
     One with TLS shows its certificate, and its name only to a server that the cluster trusts.
+
+    With ``is_plain`` the port should have no TLS, and half of the time passes before a handshake is tried. A server
+    that is only slow would log the handshake as a refused login of a route.
     """
 
     def understand(info: Info | None, tls_first: bool) -> RouteGreeting | str:  # noqa: FBT001
@@ -105,7 +111,7 @@ async def greet_route(host: str, port: int, deadline: Deadline) -> PortGreeting[
             return "this is not a route port, but a client port"
         return RouteGreeting(info.server_name, info.server_id, info.cluster, tls_first, info.connect_urls or ())
 
-    return await _read(host, port, deadline, understand)
+    return await _read(host, port, deadline, understand, patience=inf if is_plain else PATIENCE)
 
 
 async def _read(
@@ -114,9 +120,14 @@ async def _read(
     deadline: Deadline,
     understand: Understand[T],
     own: tuple[Path, Path | None] | None = None,
+    patience: float = PATIENCE,
 ) -> PortGreeting[T]:
+    async def after_silence() -> PortGreeting[T] | None:
+        await asyncio.wait({plain}, timeout=min(patience, deadline.remaining / 2))
+        return None if plain.done() else await _tls_first(host, port, deadline, understand, own)
+
     plain = asyncio.create_task(_plain(host, port, deadline, understand))
-    hidden = asyncio.create_task(_tls_first(host, port, deadline, understand, plain, own))
+    hidden = asyncio.create_task(after_silence())
     try:
         await asyncio.wait({plain, hidden}, return_when=asyncio.FIRST_COMPLETED)
         if plain.done() and isinstance(plain.result().greeting, Seen):
@@ -171,13 +182,9 @@ async def _tls_first(
     port: int,
     deadline: Deadline,
     understand: Understand[T],
-    plain: asyncio.Task[PortGreeting[T]],
     own: tuple[Path, Path | None] | None,
 ) -> PortGreeting[T] | None:
-    """Say TLS hello to a port that is silent; ``None`` where the other connection was answered or TLS is not."""
-    await asyncio.wait({plain}, timeout=min(PATIENCE, deadline.remaining / 2))
-    if plain.done():
-        return None
+    """Say TLS hello to a port that is silent; ``None`` if it does not respond with TLS."""
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):

@@ -79,8 +79,8 @@ def greet(seconds: float = 3) -> Callable[[int], Awaitable[object]]:
     return lambda port: info.greet(HOST, port, Deadline.after(seconds))
 
 
-def greet_route(seconds: float = 3) -> Callable[[int], Awaitable[object]]:
-    return lambda port: info.greet_route(HOST, port, Deadline.after(seconds))
+def greet_route(seconds: float = 3, *, is_plain: bool = False) -> Callable[[int], Awaitable[object]]:
+    return lambda port: info.greet_route(HOST, port, Deadline.after(seconds), is_plain=is_plain)
 
 
 def why(evidence: Evidence[object]) -> str:
@@ -145,6 +145,26 @@ def test_a_slow_greeting_is_waited_for() -> None:
     found = asked(late, greet_route())
     assert isinstance(found, info.PortGreeting)
     assert isinstance(found.greeting, Seen)
+
+
+def test_a_slow_route_port_that_should_be_plain_gets_no_handshake() -> None:
+    """The server would log it as a refused login, and LG004 would then report a wrong password."""
+    connections = []
+
+    async def late(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connections.append(writer)
+        await asyncio.sleep(info.PATIENCE * 2)
+        writer.write(ROUTE)
+        await writer.drain()
+
+    found = asked(late, greet_route(60, is_plain=True))
+    assert isinstance(found.greeting, Seen)
+    assert len(connections) == 1
+
+
+def test_a_route_port_with_unexpected_tls_is_still_recognised(authority: trustme.CA) -> None:
+    found = asked(say(ROUTE), greet_route(6, is_plain=True), context(authority, mutual=True))
+    assert found.greeting.get().tls
 
 
 def test_an_old_handshake_that_shows_nothing_is_a_reason(authority: trustme.CA) -> None:
