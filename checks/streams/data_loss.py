@@ -23,6 +23,7 @@ from symphony_doctor.api import (
     Node,
     Position,
     Prediction,
+    Reason,
     Remedy,
     Risk,
     Same,
@@ -207,7 +208,8 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     without any streams, and the data of the other nodes is lost. This happens when two of three machines are replaced.
 
     How it is seen: the stores of a majority of the nodes hold neither streams nor a meta group, another node holds
-    both, and there is no meta leader.
+    both, and there is no meta leader. Or they have won already: a replica is not current, and has more messages than
+    its leader. If its last message is new, a second sample must show that it receives no further ones.
 
     What else it could be: the storage directory is not mounted yet.
 
@@ -218,6 +220,9 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from _gaps(cluster, Kind.STORE, Kind.RUNNING)
     prediction = Prediction(cluster)
     yield from _outvoted(cluster, prediction)
+    if prediction.maybe_outvoted:
+        detail = f"a replica of {_names(prediction.maybe_outvoted)} has more messages than its leader"
+        yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=detail))
     empty = prediction.empty_majority
     # a directory without storage/ may be a copy of the configuration alone
     if not empty or any(node.name in empty and not isinstance(node.running, Seen) for node in cluster.nodes):

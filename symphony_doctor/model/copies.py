@@ -16,7 +16,7 @@ from symphony_doctor.model.copy_comparison import CLOCKS, Comparison, Copy, copy
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Position, Replica, Stream, StreamState
 
-__all__ = ["Conflict", "Copies", "Copy", "Cost", "Vote", "copy_of", "is_other_history", "stream_states"]
+__all__ = ["Conflict", "Copies", "Copy", "Cost", "Vote", "copy_of", "is_other_history", "quiet_since", "stream_states"]
 
 _QUIET: Final = 20.0
 """Seconds without a message after which all copies of a stream are the same."""
@@ -344,17 +344,12 @@ class Copies:
 
     @cached_property
     def _quiet_since(self) -> float:
-        """The time before which a message has reached every replica, by the slowest clock of a server."""
-        return self._cluster.observed_at + min((0.0, *self._offsets(-_UNKNOWN_CLOCK))) - _QUIET
+        return quiet_since(self._cluster)
 
     @cached_property
     def _now(self) -> float:
         """The time of the sample by the fastest clock of a server."""
-        return self._cluster.observed_at + max(self._offsets(0.0), default=0.0)
-
-    def _offsets(self, unknown: float) -> Iterator[float]:
-        servers = (node.server for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
-        return (each.value.clock_offset if isinstance(each, Seen) else unknown for each in servers)
+        return self._cluster.observed_at + max(_offsets(self._cluster, 0.0), default=0.0)
 
     @cached_property
     def _earlier(self) -> Copies | None:
@@ -379,6 +374,16 @@ def stream_states(nodes: Iterable[tuple[str, Node]]) -> Mapping[str, Mapping[str
             for each in node.jetstream.value.streams:
                 by_account.setdefault(each.account, {})[each.config.name] = each
     return found
+
+
+def quiet_since(cluster: Cluster) -> float:
+    """Return the time before which a message has reached every replica, by the slowest clock of a server."""
+    return cluster.observed_at + min((0.0, *_offsets(cluster, -_UNKNOWN_CLOCK))) - _QUIET
+
+
+def _offsets(cluster: Cluster, unknown: float) -> Iterator[float]:
+    servers = (node.server for node in cluster.nodes if isinstance(node.jetstream, Seen))
+    return (each.value.clock_offset if isinstance(each, Seen) else unknown for each in servers)
 
 
 def _is_healthy(node: Node) -> bool:

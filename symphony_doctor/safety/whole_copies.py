@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
 
-from symphony_doctor.model.copies import Copies, Vote, copy_of, is_other_history, stream_states
+from symphony_doctor.model.copies import Copies, Vote, copy_of, is_other_history, quiet_since, stream_states
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.raft import peer_id
@@ -26,19 +26,42 @@ class WholeCopies(Assignments):
         """Streams of which one node has the only copy, or messages that the leader lacks: a start may delete these."""
         found: dict[str, list[StreamKey]] = {}
         for stream in self._cluster.streams:
+            if (stream.state is None or not stream.by_leader) and (only := self._only_copy(stream)) is not None:
+                found.setdefault(only, []).append(StreamKey(stream.account, stream.name))
+        for name, key, is_certain in self._ahead:
+            if is_certain:
+                found.setdefault(name, []).append(key)
+        return {name: tuple(sorted(streams)) for name, streams in found.items()}
+
+    @cached_property
+    def maybe_outvoted(self) -> tuple[StreamKey, ...]:
+        """Streams of which a replica has new messages that the leader did not report. A second sample decides."""
+        return tuple(sorted({key for _, key, is_certain in self._ahead if not is_certain}))
+
+    @cached_property
+    def _ahead(self) -> tuple[tuple[str, StreamKey, bool], ...]:
+        """The servers and streams with more messages than their leader, and whether that is known to last.
+
+        While clients write, any replica that responds after its leader has more, and it need not count as current.
+        """
+        found: list[tuple[str, StreamKey, bool]] = []
+        quiet = quiet_since(self._cluster)
+        for stream in self._cluster.streams:
             leader = stream.state
             if leader is None or not stream.by_leader:
-                only = self._only_copy(stream)
-                if only is not None:
-                    found.setdefault(only, []).append(StreamKey(stream.account, stream.name))
                 continue
             behind = {replica.name for replica in leader.replicas if not replica.current}
             for name, state in self._states(stream) if behind else ():
                 if is_other_history(copy_of(leader.leader, leader), copy_of(name, state)):
                     continue  # each has messages that the other lacks
                 if name in behind and state.last_sequence > leader.last_sequence and state.messages > leader.messages:
-                    found.setdefault(name, []).append(StreamKey(stream.account, stream.name))
-        return {name: tuple(sorted(streams)) for name, streams in found.items()}
+                    then = self._earlier_states.get(name, {}).get(stream.account, {}).get(stream.name)
+                    is_certain = state.last_at < quiet or (
+                        then is not None and then.last_sequence == state.last_sequence
+                    )
+                    if is_certain or then is None:
+                        found.append((name, StreamKey(stream.account, stream.name), is_certain))
+        return tuple(found)
 
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:
@@ -166,6 +189,13 @@ class WholeCopies(Assignments):
     @cached_property
     def _states_by_server(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
         return stream_states((node.peer_name, node) for node in self._cluster.nodes)
+
+    @cached_property
+    def _earlier_states(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
+        earlier = self._cluster.earlier
+        return (
+            stream_states((node.peer_name, node) for node in earlier.value.nodes) if isinstance(earlier, Seen) else {}
+        )
 
 
 @lru_cache(maxsize=256)

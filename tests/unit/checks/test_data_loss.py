@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Command, Missing, Operation, Prediction, Reason, Seen, State, StreamKey
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.engine.lasting import unconfirmed
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import write_node
-from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.cluster import ONE_SAMPLE, Node
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import (
     Assignment,
@@ -356,6 +357,31 @@ def test_dl002_near_miss_a_replica_is_ahead_for_a_moment() -> None:
     name = next(each.name for each in healthy().streams if each.state and each.state.leader == "node1")
     cluster = with_last(healthy(), name, {"node1": 50, "node2": 51, "node3": 52}, behind="")
     assert judge("DL002", cluster).findings == ()
+
+
+def just_written(*samples: tuple[int, int, int]) -> Cluster:
+    """Return samples, 2 s apart, of a stream with a new last message. node1 leads, and node3 is not current."""
+    name = next(each.name for each in healthy().streams if each.state and each.state.leader == "node1")
+    cluster, earlier = healthy(), ONE_SAMPLE
+    for last in samples:
+        cluster = with_last(healthy(), name, dict(zip(NODES, last, strict=True)), behind="node3")
+        cluster = replace(with_streams(cluster, lambda _, state: replace(state, last_at=NOW - 3)), earlier=earlier)
+        earlier = Seen(replace(cluster, observed_at=NOW - 2), "an earlier sample")
+    return cluster
+
+
+def test_dl002_near_miss_a_busy_replica_responds_after_its_leader() -> None:
+    """Seen under load: the leader reports the replica as not current, and it has stored more a moment later."""
+    first = judge("DL002", just_written((223, 222, 238)))
+    assert not first.findings
+    assert unconfirmed([first])
+    assert silent("DL002", just_written((223, 222, 238), (459, 461, 481)))
+
+
+def test_dl002_fault_the_empty_nodes_have_won_a_moment_ago() -> None:
+    """The last message is new, so the second sample decides."""
+    assert unconfirmed([judge("DL002", just_written((0, 0, 50)))])
+    assert only("DL002", just_written((0, 0, 50), (0, 0, 50))).nodes == ("node3",)
 
 
 # DL003
