@@ -162,7 +162,7 @@ class _Network:
         found = await self._do("ports", what, self._request.seconds, seeing, lambda _: None)
         self.found += [found] if found is not None else []
 
-    async def _route(self, host: str, port: int) -> RouteGreeting | None:
+    async def _route(self, host: str, port: int, *, is_plain: bool = False) -> RouteGreeting | None:
         """Connect to a route address and read who greets there; no word of NATS is sent.
 
         One of containers' own network is asked where it is published, and named as the routes name it.
@@ -178,7 +178,8 @@ class _Network:
             if isinstance(each.nats_config, Missing)
         )
         seconds = brief(self._request.seconds) if is_silent else self._request.seconds
-        greeting = partial(info.greet_route, *place, Deadline.after(seconds), is_plain=self._has_plain_routes)
+        is_plain = is_plain or self._has_plain_routes
+        greeting = partial(info.greet_route, *place, Deadline.after(seconds), is_plain=is_plain)
         answer = await self._do(
             "routes", f"connecting to {format_address(host, port)}", seconds, greeting, lambda _: None
         )
@@ -292,10 +293,12 @@ class _Network:
     def _on_answers(self, answers: ServerAnswers) -> None:
         """Go on with what a server says of itself: routes that no file named, a WebSocket port with TLS."""
         if isinstance(answers.server, Seen):
+            listener = answers.server.value.listener(Port.ROUTE)
+            is_plain = listener is not None and not listener.tls
             for url in answers.server.value.cluster_routes:
                 route = route_address(url)
                 if route is not None:
-                    self._tasks.begin(("route", route), self._route(*route))
+                    self._tasks.begin(("route", route), self._route(*route, is_plain=is_plain))
         port = ports.websocket_of_server(answers, self._outside)
         if port is not None:
             self._port(port)
