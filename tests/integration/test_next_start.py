@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 
@@ -97,5 +98,6 @@ def test_dl003_fault_all_servers_were_renamed(start: Callable[..., Lab], tmp_pat
 async def messages(lab: Lab) -> dict[str, int]:
     """Return how many messages each stream of a user has."""
     async with lab.client("alice") as client:
-        every = await client.jetstream().streams_info()
-        return {str(each.config.name): each.state.messages for each in every}
+        # a leader that was just elected drops requests
+        listed = await buckets.request(client, "STREAM.LIST", within=60, attempt=6)
+        return {each["config"]["name"]: each["state"]["messages"] for each in listed["streams"]}

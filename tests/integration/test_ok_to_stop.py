@@ -48,8 +48,8 @@ async def streams(lab: Lab) -> set[Key]:
     found: set[Key] = set()
     for account in lab.keys.users:
         async with lab.client(account.name) as client:
-            every = await client.jetstream().streams_info()
-            found |= {(account.name, each.config.name or "") for each in every if each.config.mirror is None}
+            every = (await buckets.request(client, "STREAM.LIST", within=60, attempt=6))["streams"]
+            found |= {(account.name, each["config"]["name"]) for each in every if not each["config"].get("mirror")}
     return found
 
 
