@@ -20,7 +20,7 @@ from benchmarks.live import filled
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
-from tests.background import end
+from tests.support.background import end
 
 ACCOUNTS = 100
 STREAMS = 10

@@ -25,7 +25,7 @@ from symphony_doctor.formats.secrets import find
 from symphony_doctor.formats.secrets.detector import detect
 from symphony_doctor.secrets.redaction import Secrets
 from tests.fuzz.readers import QUICK
-from tests.secret_scan import scan
+from tests.support.secret_scan import scan
 
 Case = tuple[str, float, Callable[[], object]]
 """A name, the most seconds of processor time, and the work."""

@@ -17,9 +17,9 @@ from pathlib import Path
 from benchmarks._paired import alternate, milliseconds, print_ratio, ratios
 from benchmarks._tree import grow
 from symphony_doctor.lab.cluster import Lab
-from tests.integration import containers, kubernetes, sshd
-from tests.integration.images import IMAGE
-from tests.integration.program import PROGRAM
+from tests.support import containers, kubernetes, sshd
+from tests.support.images import IMAGE
+from tests.support.program import PROGRAM
 
 ROUNDS, ACCOUNTS, STREAMS = 7, 200, 1000
 

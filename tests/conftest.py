@@ -17,12 +17,12 @@ from hypothesis import HealthCheck, settings
 
 from symphony_doctor.lab.attempts import ATTEMPTS
 from symphony_doctor.lab.ports import RANGE_VARIABLE
-from tests.guard import network_guard
 
 # an assertion in a helper shows its values too: the run that failed may be one that nobody can repeat
-pytest.register_assert_rewrite("tests.hosts", "tests.integration", "tests.joining", "tests.remedies", "tests.untidy")
+pytest.register_assert_rewrite("tests.hosts", "tests.measure", "tests.support", "tests.untidy")
 
-from tests.how_to import Documented  # noqa: E402 - it imports such helpers
+from tests.support.guard import network_guard  # noqa: E402
+from tests.support.how_to import Documented  # noqa: E402
 
 network_guard.install()
 _GUARD = str(Path(network_guard.__file__).parent)

@@ -16,9 +16,9 @@ from symphony_doctor.lab.attempts import tell_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.faults.routes import wait_until_cut
-from tests.integration.namespaces import OPERATOR
-from tests.integration.program import Done
-from tests.integration.test_faults import EXPECTED, Expected
+from tests.integration.checks.test_faults import EXPECTED, Expected
+from tests.support.namespaces import OPERATOR
+from tests.support.program import Done
 
 from .lab import HostLab, lab_of_hosts
 from .machine import SERVICE_USER

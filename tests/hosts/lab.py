@@ -20,9 +20,9 @@ from symphony_doctor.lab import layout, processes
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.processes import Process
 from symphony_doctor.lab.state import NodeState
-from tests.integration import sshd
-from tests.integration.namespaces import OPERATOR, Hosts, hosts
-from tests.integration.program import Done
+from tests.support import sshd
+from tests.support.namespaces import OPERATOR, Hosts, hosts
+from tests.support.program import Done
 
 from .machine import SERVICE_USER, Machine, booted, children, why_impossible
 

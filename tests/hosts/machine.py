@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import symphony_doctor
-from tests.integration.program import PROGRAM, Done, assert_clean
-from tests.integration.sshd import SSHD
+from tests.support.program import PROGRAM, Done, assert_clean
+from tests.support.sshd import SSHD
 
 PROGRAMS = ("systemd-nspawn", "journalctl", "nsenter", "ip", "ssh", "sudo", "pkill", "script")
 SERVICE_USER = 990

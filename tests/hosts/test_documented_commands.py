@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.documented import ROOT
-from tests.how_to import Documented
+from tests.support.documented import ROOT
+from tests.support.how_to import Documented
 
 from .lab import HostLab, lab_of_hosts
 

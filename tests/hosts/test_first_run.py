@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from symphony_doctor.lab.helpers import start_service
-from tests.integration.program import Done
+from tests.support.program import Done
 
 from .lab import BALANCER, HostLab, lab_of_hosts, roots
 

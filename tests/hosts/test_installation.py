@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor import __version__
-from tests.how_to import Documented
+from tests.support.how_to import Documented
 
 from .lab import lab_of_hosts
 from .machine import HOME

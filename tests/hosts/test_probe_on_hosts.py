@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.how_to import Documented
-from tests.integration.probing import statuses
+from tests.support.how_to import Documented
+from tests.support.probing import statuses
 
 from .lab import lab_of_hosts
 

@@ -10,7 +10,7 @@ import pytest
 from .lab import HostLab, lab_of_hosts
 
 if TYPE_CHECKING:
-    from tests.how_to import Documented
+    from tests.support.how_to import Documented
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab import buckets
-from tests.how_to import Documented
+from tests.support.how_to import Documented
 
 from .lab import HostLab, lab_of_hosts, roots
 from .test_credentials import BUCKET, restart_all, stored, writing

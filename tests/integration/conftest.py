@@ -14,8 +14,7 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import MadeFault
-
-from .program import PROGRAM, call
+from tests.support.program import PROGRAM, call
 
 __all__ = ["MODES", "PROGRAM", "Doctor", "StartBroken"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from tests.background import end
+from tests.support.background import end
 
 
 def test_a_task_that_drops_a_cancellation_ends() -> None:

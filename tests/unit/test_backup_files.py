@@ -27,7 +27,7 @@ from symphony_doctor.formats import backup_manifest
 from symphony_doctor.formats.backup_manifest import BadBackupError, Omission, SavedIdentity, is_safe_path, safe_name
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, S2_HEAD, TAR, chunks_of, entries_of, flaw_of
 from symphony_doctor.sources.backups import Backup, folders_in, open_backup, whole_backups
-from tests.integration.program import call
+from tests.support.program import call
 from tests.surface import RELEASED
 
 SAMPLE = RELEASED / "backup-1"

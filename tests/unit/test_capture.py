@@ -16,7 +16,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.capture import Capturer
 from symphony_doctor.workflows.diagnose import new_secrets
-from tests.integration.program import call
+from tests.support.program import call
 from tests.unit.reports import builder
 
 HEALTHY, BROKEN = builder.report(), builder.report(builder.account_missing())

@@ -11,7 +11,7 @@ import pytest
 
 from symphony_doctor.cli.main import COMMANDS, cli
 from symphony_doctor.testing import installed_checks
-from tests.documented import PAGES, block_lines, inline_lines, invocations
+from tests.support.documented import PAGES, block_lines, inline_lines, invocations
 
 
 def examples(command: click.Command) -> list[str]:

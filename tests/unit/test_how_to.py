@@ -6,15 +6,15 @@ import re
 
 import pytest
 
-from tests.documented import ROOT, shell_lines, user_commands
-from tests.how_to import NOT_RUN, RUN_BY, Documented, runner_of
+from tests.support.documented import ROOT, shell_lines, user_commands
+from tests.support.how_to import NOT_RUN, RUN_BY, Documented, runner_of
 
 EXCUSED = {command for commands in NOT_RUN.values() for command in commands}
 
 
 def test_every_command_has_a_test_or_a_reason() -> None:
     without_test = {each for each in user_commands() if runner_of(each) is None}
-    assert without_test == EXCUSED, "Update tests/how_to.py. Put output in a block of the language text"
+    assert without_test == EXCUSED, "Update tests/support/how_to.py. Put output in a block of the language text"
 
 
 @pytest.mark.parametrize(("file", "name"), [(file, name) for file, tests in RUN_BY.items() for name in tests])

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.program import call
-from tests.outages.plan import NODES
-from tests.outages.score import score, timeline_of
+from tests.measure.outages.plan import NODES
+from tests.measure.outages.score import score, timeline_of
+from tests.support.program import call
 
 RECORDED = Path(__file__).parents[2] / "fixtures" / "outages"
 NIGHT = datetime(2026, 1, 2, 2, 0, tzinfo=UTC)

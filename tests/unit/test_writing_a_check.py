@@ -15,7 +15,7 @@ import pytest
 from symphony_doctor import api
 from symphony_doctor.engine import load, providers, run
 from symphony_doctor.testing import installed_checks
-from tests.how_to import Documented
+from tests.support.how_to import Documented
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "writing-a-check.md"
 TEXT = DOCUMENT.read_text()

@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from tests.integration.program import PROGRAM, assert_clean, lab_service
+from tests.support.program import PROGRAM, assert_clean, lab_service
 from tests.untidy.site import Site
 
 NODES = ("node1", "node2", "node3")

@@ -13,9 +13,9 @@ from symphony_doctor.backup.digests import damaged_files
 from symphony_doctor.formats.backup_manifest import BadBackupError
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup, open_backup
-from tests.integration.backups import ask, restore_archive, save_words, signing_keys, stream_of
-from tests.integration.program import PROGRAM
-from tests.integration.servers import server_of
+from tests.support.backups import ask, restore_archive, save_words, signing_keys, stream_of
+from tests.support.program import PROGRAM
+from tests.support.servers import server_of
 from tests.untidy import audit, clients, commands, reading, site, variants
 from tests.untidy.data import Name
 from tests.untidy.record import Message

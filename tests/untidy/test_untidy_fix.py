@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.servers import server_of
+from tests.support.servers import server_of
 from tests.untidy import audit, clients, commands, data, site, variants
 from tests.untidy.commands import Done
 from tests.untidy.site import Site

@@ -15,9 +15,9 @@ import pytest
 
 from symphony_doctor.join.record import FOLDER, Phase
 from symphony_doctor.lab import sample_data
-from tests.integration.program import killing_service
-from tests.integration.servers import NEWEST, OLDEST, server_of
-from tests.joining.instance import wait_for_peers
+from tests.measure.joining.instance import wait_for_peers
+from tests.support.program import killing_service
+from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, site, variants
 from tests.untidy.commands import NODES, Done
 from tests.untidy.site import Site

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.probing import halfway, probe
-from tests.integration.servers import server_of
+from tests.support.probing import halfway, probe
+from tests.support.servers import server_of
 from tests.untidy import audit, clients, site, variants
 
 pytestmark = pytest.mark.cluster

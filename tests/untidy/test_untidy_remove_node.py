@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.program import PROGRAM, lab_service
-from tests.integration.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.program import PROGRAM, lab_service
+from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.site import Site
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from tests.integration.program import PROGRAM
-from tests.integration.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.program import PROGRAM
+from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.data import Name
 from tests.untidy.record import StreamRecord

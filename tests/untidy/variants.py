@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.servers import MIDDLE, NEWEST, OLDEST
+from tests.support.servers import MIDDLE, NEWEST, OLDEST
 from tests.untidy import audit, data
 from tests.untidy.site import Site
 

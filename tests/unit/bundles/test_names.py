@@ -24,7 +24,7 @@ from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, healthy, installed_checks, replace, token
 from symphony_doctor.workflows.gather import cluster_of
-from tests.secret_scan import scan
+from tests.support.secret_scan import scan
 from tests.unit.bundles.people import NAMES
 from tests.unit.bundles.planting import planted
 

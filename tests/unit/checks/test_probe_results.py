@@ -1,4 +1,4 @@
-"""The checks of `probe` on results that are given. tests/integration/test_probe*.py makes the faults."""
+"""The checks of `probe` on results that are given. tests/integration/commands/test_probe*.py makes the faults."""
 
 from __future__ import annotations
 

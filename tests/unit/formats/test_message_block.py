@@ -11,7 +11,7 @@ from symphony_doctor.formats.nats import block_index
 from symphony_doctor.formats.nats.crc32c import crc32c
 from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums
 from symphony_doctor.model.stored_copy import DamageKind
-from tests.damage.stores import flipped
+from tests.measure.damage.stores import flipped
 
 SOUND = Path(__file__).parents[2] / "fuzz" / "sound"
 BLOCKS = sorted((SOUND / "message-block").iterdir())

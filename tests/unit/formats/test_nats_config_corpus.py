@@ -1,6 +1,6 @@
 """The corpus: what the server accepts is accepted, what it refuses is refused with a place.
 
-``tests/integration/test_config_on_a_server.py`` gives the same files to the server.
+``tests/integration/sources/test_config_on_a_server.py`` gives the same files to the server.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import pytest
 
 from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
 from symphony_doctor.lab.identity import create_identity
-from tests.secret_scan import scan
+from tests.support.secret_scan import scan
 
 SEED = create_seed(Kind.OPERATOR)
 PEM = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA\n-----END PRIVATE KEY-----"

@@ -23,7 +23,7 @@ from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles
 from symphony_doctor.sources.progress import NO_PROGRESS, ProgressControl
 from symphony_doctor.sources.request import Request, Verification
-from tests.damage.stores import flipped
+from tests.measure.damage.stores import flipped
 
 from .blocks import ERASED, LONG_AGO, TOMBSTONE, Record, block, index, messages
 from .test_attendance import Listener

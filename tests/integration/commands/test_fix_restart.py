@@ -1,0 +1,72 @@
+"""--fix --restart leaves a healthy cluster behind where a start or restart is the repair, or names what is left."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from symphony_doctor.lab.cluster import Lab
+from tests.integration.conftest import StartBroken
+from tests.support.fixing import Repairer
+from tests.support.program import call, lab_service
+
+pytestmark = pytest.mark.cluster
+
+Restartable = Callable[[str], tuple[Lab, tuple[str, str]]]
+PENDING = "To complete the repair: symphony-doctor "
+
+
+@pytest.fixture
+def restartable(start_broken: StartBroken) -> Iterator[Restartable]:
+    """Return a function that starts a lab with a fault, and returns it with the option that restarts its nodes."""
+    labs: list[Lab] = []
+
+    def begin(fault: str) -> tuple[Lab, tuple[str, str]]:
+        lab, _ = start_broken(fault)
+        lab.state.detached = True  # nodes outlive the command that starts them
+        lab.save()
+        labs.append(lab)
+        return lab, ("--service", lab_service(lab.root))
+
+    yield begin
+    for lab in labs:
+        assert call("lab", "down", "--dir", lab.root).returncode == 0
+
+
+@pytest.mark.parametrize("fault", ["hung-node", "quorum-lost", "config-drift"])
+def test_a_restart_heals(fault: str, restartable: Restartable) -> None:
+    lab, service = restartable(fault)
+    doctor = Repairer(lab)
+    done = doctor.call("run", *doctor.arguments("both"), "--fix", "--yes", "--restart", *service)
+    assert done.returncode == 0, done.stderr + done.stdout
+    assert "\N{CHECK MARK} Nodes" in done.stdout
+    assert PENDING not in done.stdout
+
+
+def test_a_repair_without_its_restart_is_not_called_healthy(restartable: Restartable) -> None:
+    """Only the file shows this fault, so no check sees that the server still runs with the old one."""
+    lab, service = restartable("config-drift")
+    doctor, before = Repairer(lab), lab.node("node2").pid
+
+    written = doctor.fix("--yes")
+    assert written.returncode == 0, written.stderr + written.stdout
+    assert "Healthy" not in written.stdout
+    assert f"{PENDING}restart node2 " in written.stdout
+    assert doctor.undo().returncode == 0
+
+    asyncio.run(lab.break_("dead-node", "node3"))
+    refused = doctor.fix("--yes", "--select", "CF008", "--restart", *service)
+    assert refused.returncode == 1, refused.stderr + refused.stdout
+    assert "node2 was not restarted" in refused.stdout
+    assert "Healthy" not in refused.stdout
+    assert lab.node("node2").pid == before
+
+    assert call("lab", "start", "node3", "--dir", lab.root).returncode == 0
+    assert doctor.until_healthy() == []
+    printed = refused.stdout.splitlines()[-1].removeprefix(PENDING)
+    done = doctor.call(*shlex.split(printed), "--yes", *service)
+    assert done.returncode == 0, done.stderr + done.stdout
+    assert Lab.open(lab.root).node("node2").pid not in {None, before}

@@ -1,0 +1,62 @@
+"""A remedy that nobody has followed is not recommended."""
+
+from __future__ import annotations
+
+import pytest
+
+from .catalogue import changing_remedies, names_of
+from .following import changes
+from .proofs import ELSEWHERE, NO_DATA, PROOFS, SAME
+from .scenarios import FAST, SCENARIOS
+
+REMEDIES = {str(each) for each in changing_remedies()}
+
+
+def test_every_remedy_that_changes_something_is_followed_in_a_scenario() -> None:
+    unproven = REMEDIES - PROOFS.keys() - SAME.keys() - ELSEWHERE.keys() - NO_DATA
+    assert not unproven, (
+        f"add a scenario that follows them, and name it in tests/measure/remedies/proofs.py: {sorted(unproven)}"
+    )
+
+
+def test_every_proof_is_of_a_remedy_and_has_its_scenario() -> None:
+    assert {*PROOFS, *SAME, *ELSEWHERE, *NO_DATA} <= REMEDIES
+    assert {*PROOFS.values(), *FAST} <= SCENARIOS.keys()
+    assert set(SAME.values()) <= PROOFS.keys()
+    assert all(each.split()[1] == other.split()[1] for each, other in SAME.items())
+
+
+@pytest.mark.parametrize(
+    ("code", "title", "name"),
+    [
+        ("QU002", "Start Symphony on node2 and check its log", "QU002 start"),
+        ("JS001", "Once node2 is up: Scale to 3 replicas, with credentials of account bob (A…B)", "JS001 set_replicas"),
+        (
+            "QU001",
+            "First make sure that it is not empty. Then: Start Symphony on node2 and check its log",
+            "QU001 start",
+        ),
+    ],
+)
+def test_a_title_of_a_report_is_found_in_the_catalogue(code: str, title: str, name: str) -> None:
+    assert names_of(code, title) == {name}
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("sudo systemctl restart symphony", True),
+        ("sudo journalctl -u symphony -n 200 --no-pager", False),
+        ("nats server cluster peer-remove node4 -f", True),
+        ("nats server list", False),
+        ("nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''", False),
+        ("nats req --replies 0 '$JS.API.META.RESCUE' '{}'", True),
+        ("awk 1 < a.jwt | nats req --replies 0 '$SYS.REQ.CLAIMS.UPDATE' --force-stdin", True),
+        ("nats stream info S", False),
+        ("nats stream edit S --replicas 3 -f", True),
+        ("sudo rm -r storage", True),
+        ("# systemd", False),
+    ],
+)
+def test_commands_that_change_something(line: str, *, expected: bool) -> None:
+    assert changes(line) is expected
