@@ -32,23 +32,28 @@ class Proof:
 def proofs_of(tests: Path) -> dict[str, list[Proof]]:
     """Return every proof by the check's code, in the order of files and lines."""
     found: dict[str, list[Proof]] = {}
+    table = ast.parse((tests / "support" / "expected.py").read_text(encoding="utf-8"))
+    proofs = list(_expected(table, "tests/integration/checks/test_faults.py"))
     for path in sorted(tests.rglob("test_*.py")):
         source = path.read_text(encoding="utf-8")
-        if not any(f"_{kind}" in source for kind in PROOFS) and "EXPECTED" not in source:
-            continue
-        tree = ast.parse(source)
-        file = str(path.relative_to(tests.parent))
-        for proof in (*_expected(tree, file), *_functions(tree, file)):
-            found.setdefault(proof.code, []).append(proof)
+        if any(f"_{kind}" in source for kind in PROOFS):
+            proofs += _functions(ast.parse(source), str(path.relative_to(tests.parent)))
+    for proof in proofs:
+        found.setdefault(proof.code, []).append(proof)
     return found
+
+
+def proven_by(name: str) -> list[tuple[str, str]]:
+    """Return the code and the kind of each proof in the name of a test."""
+    return [(code.upper(), kind) for code, kind in _NAME.findall(name)]
 
 
 def _functions(tree: ast.Module, file: str) -> Iterator[Proof]:
     for node in tree.body:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             shows = (ast.get_docstring(node) or "").partition("\n")[0].rstrip(".")
-            for match in _NAME.finditer(node.name):
-                yield Proof(match[1].upper(), match[2], node.name, shows, file, "/integration/" in f"/{file}")
+            for code, kind in proven_by(node.name):
+                yield Proof(code, kind, node.name, shows, file, "/integration/" in f"/{file}")
 
 
 def _expected(tree: ast.Module, file: str) -> Iterator[Proof]:

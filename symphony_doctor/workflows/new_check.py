@@ -127,7 +127,7 @@ def write_built_in(clone: Path, code: str, name: str, checks: Iterable[Check]) -
         raise UsageError(f"--built-in: {clone} is not a clone of symphony-doctor; change to its top directory")
     _refuse(code, name, checks)
     check = clone / "checks" / _folder(code) / f"{_module(name)}.py"
-    proofs = clone / "tests" / "integration" / f"test_{_module(name)}.py"
+    proofs = clone / "tests" / "integration" / "checks" / f"test_{_module(name)}.py"
     _write({check: _check(code, name, ""), proofs: _proofs(code, "healthy, judge, read_directories", "", "")})
     done = subprocess.run(
         [sys.executable, clone / "tools" / "make_docs.py"], capture_output=True, text=True, check=False, cwd=clone

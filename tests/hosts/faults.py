@@ -16,7 +16,7 @@ from symphony_doctor.lab.attempts import tell_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.faults.routes import wait_until_cut
-from tests.integration.checks.test_faults import EXPECTED, Expected
+from tests.support.expected import EXPECTED, Expected
 from tests.support.namespaces import OPERATOR
 from tests.support.program import Done
 

@@ -226,3 +226,6 @@ def roots(done: Done) -> list[tuple[str, list[str]]]:
     """Return the root causes above info, each with its nodes."""
     found = done.report["findings"]
     return [(each["code"], each["nodes"]) for each in found if each["cause"] is None and each["severity"] != "info"]
+
+
+METRICS = "/var/lib/prometheus/node-exporter/symphony.prom"

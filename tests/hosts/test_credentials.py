@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import threading
 from collections.abc import Iterator
-from itertools import count
 from pathlib import Path
 
 import nats.errors
@@ -14,59 +12,18 @@ import pytest
 
 from symphony_doctor.formats.nats import jwt
 from symphony_doctor.lab import buckets, control
-from symphony_doctor.lab.errors import LabError
 
+from .clients import restart_all, stored, writing
 from .lab import HostLab, lab_of_hosts, roots
 from .machine import HOME
 
 pytestmark = pytest.mark.cluster
-
-BUCKET = buckets.EXTENSION_BUCKETS[0]
 
 
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[HostLab]:
     with lab_of_hosts(tmp_path) as made:
         yield made
-
-
-@contextlib.contextmanager
-def writing(lab: HostLab) -> Iterator[list[int]]:
-    """Let a client write through node2 until the block ends; give the keys that were acknowledged."""
-    acknowledged: list[int] = []
-    stop = threading.Event()
-
-    async def write() -> None:
-        async with lab.client("alice", "node2") as client:
-            for number in count():
-                if stop.is_set():
-                    return
-                with contextlib.suppress(LabError):
-                    await buckets.put(client, f"$KV.{BUCKET}.written.{number}", b"x", within=2.0)
-                    acknowledged.append(number)
-                await asyncio.sleep(0.02)
-
-    thread = threading.Thread(target=lambda: asyncio.run(write()))
-    thread.start()
-    try:
-        yield acknowledged
-    finally:
-        stop.set()
-        thread.join()
-
-
-async def stored(lab: HostLab) -> set[int]:
-    async with lab.client("alice") as client:
-        wanted = {"subjects_filter": f"$KV.{BUCKET}.written.*"}
-        info = await buckets.request(client, f"STREAM.INFO.KV_{BUCKET}", wanted)
-    return {int(each.rpartition(".")[2]) for each in info["state"].get("subjects", ())}
-
-
-def restart_all(lab: HostLab) -> None:
-    lab.follow_services()
-    for name in lab.machines:
-        asyncio.run(lab.restart_node(name))
-        asyncio.run(lab.wait_healthy())
 
 
 def access(lab: HostLab, host: str, options: str = "") -> str:

@@ -11,11 +11,10 @@ import pytest
 from tests.support.documented import ROOT
 from tests.support.how_to import Documented
 
-from .lab import HostLab, lab_of_hosts
+from .lab import METRICS, HostLab, lab_of_hosts
 
 pytestmark = pytest.mark.cluster
 
-METRICS = "/var/lib/prometheus/node-exporter/symphony.prom"
 
 _ASKS = re.compile(r"symphony-doctor (credentials|fix undo)\b")
 _STEP = re.compile(r"\b[0-9a-f]{6}-\d+\b")

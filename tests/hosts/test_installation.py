@@ -11,9 +11,8 @@ import pytest
 from symphony_doctor import __version__
 from tests.support.how_to import Documented
 
-from .lab import lab_of_hosts
+from .lab import METRICS, lab_of_hosts
 from .machine import HOME
-from .test_documented_commands import METRICS
 
 RELEASE = os.environ.get("SYMPHONY_DOCTOR_RELEASE", "")
 

@@ -10,8 +10,8 @@ import pytest
 from symphony_doctor.lab import buckets
 from tests.support.how_to import Documented
 
+from .clients import BUCKET, restart_all, stored, writing
 from .lab import HostLab, lab_of_hosts, roots
-from .test_credentials import BUCKET, restart_all, stored, writing
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
 

@@ -8,7 +8,8 @@ import tarfile
 from pathlib import Path
 from typing import Any
 
-from tests.integration.conftest import Doctor
+from symphony_doctor.lab.cluster import Lab
+from tests.support.diagnosing import Doctor
 from tests.support.program import call
 from tests.support.secret_scan import scan
 
@@ -46,3 +47,10 @@ def said_by_a_bundle(doctor: Doctor, path: Path, *options: str) -> tuple[int, di
     assert report["summary"] == made["summary"]
     assert [(name, each) for name, content in files.items() for each in scan(content)] == []
     return status, report
+
+
+def anonymous_codes(lab: Lab, code: str) -> list[str]:
+    """Return the codes that one check finds in a bundle with pseudonyms."""
+    file = lab.root.parent / f"{code}.tar.gz"
+    call("bundle", "collect", *Doctor(lab).arguments("both"), "--anonymize", "--output", file)
+    return [each["code"] for each in Doctor(lab).run_with("--bundle", str(file), "--select", code)[1]["findings"]]

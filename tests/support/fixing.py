@@ -13,7 +13,7 @@ from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.remedies.history import history
 from symphony_doctor.remedies.journal import Journal
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.program import call
 
 

@@ -21,7 +21,7 @@ import pytest
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.ports import Reservation
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 SECONDS = 120.0
 _PATH = f"{os.environ.get('COMPOSE_PROGRAMS', '')}:{os.environ['PATH']}:/usr/sbin"

@@ -86,7 +86,7 @@ def test_a_built_in_check_is_written_in_a_clone_alone(
     assert done.exit_code == 0, done.output
     assert [check.code for check in checks_in(tmp_path / "checks" / area)] == [code]
     assert (tmp_path / "checks" / area / "old_server.py").is_file()
-    assert (tmp_path / "tests" / "integration" / "test_old_server.py").is_file()
+    assert (tmp_path / "tests" / "integration" / "checks" / "test_old_server.py").is_file()
     assert (tmp_path / "documents").is_file()
 
 

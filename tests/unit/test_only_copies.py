@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.engine.gating import Gating
-from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster, HeldStream
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Remedy, Risk
@@ -21,55 +19,18 @@ from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy
-from symphony_doctor.testing.parts import NOW, USER, stream_state
+from symphony_doctor.testing.parts import NOW, USER
 from symphony_doctor.workflows.restart import obstacle
 
-NODES = ("node1", "node2", "node3")
+from .held_streams import NODES, after, cache, holding, stream
+
 HOUR = 3600 * 10**9
-
-
-def stream(name: str, nodes: tuple[str, ...], first: int, last: int, **config: object) -> StreamState:
-    """Return a stream with the messages from ``first`` to ``last``, of which the oldest is ten minutes old."""
-    mirror = str(config.pop("mirror", "")) or None
-    state = stream_state(name, USER, nodes, storage=str(config.pop("storage", "file")), mirror=mirror)
-    settings = tuple((key.replace("__", "."), str(value)) for key, value in sorted(config.items()))
-    return replace(
-        state,
-        config=replace(state.config, settings=settings),
-        messages=last - first + 1,
-        first_sequence=first,
-        last_sequence=last,
-        first_at=NOW - 600,
-    )
-
-
-def holding(cluster: Cluster, state: StreamState, own: Mapping[str, int] | None = None) -> Cluster:
-    """Return the cluster with a stream on its nodes, in one sample. ``own`` are last sequences that differ."""
-    for name in (state.leader, *(each.name for each in state.replicas)):
-        node = cluster.node(name)
-        assert node is not None
-        last = (own or {}).get(name, state.last_sequence)
-        copy = replace(state, last_sequence=last, messages=state.messages - state.last_sequence + last)
-        jetstream = replace(node.jetstream.get(), streams=(*node.jetstream.get().streams, copy))
-        streams = (*node.streams.get(), HeldStream(USER, copy.config, copy))
-        cluster = changed(
-            cluster,
-            name,
-            jetstream=Seen(jetstream, "JSZ"),
-            streams=Seen(streams, "JSZ"),
-            stream_directories=Missing.of(Reason.NO_DIRECTORY),
-        )
-    return replace(cluster, earlier=ONE_SAMPLE)
 
 
 def reporting(cluster: Cluster, name: str, **jetstream: object) -> Cluster:
     node = cluster.node(name)
     assert node is not None
     return changed(cluster, name, jetstream=Seen(replace(node.jetstream.get(), **jetstream), "JSZ"))
-
-
-def after(first: Cluster, second: Cluster) -> Cluster:
-    return replace(second, earlier=Seen(first, "before"))
 
 
 def answer(cluster: Cluster, *names: str) -> object:
@@ -164,10 +125,6 @@ def test_consumers_that_were_not_read_are_unknown() -> None:
 
 
 # Replicas
-
-
-def cache(last: int, **own: int) -> Cluster:
-    return holding(healthy(), stream("CACHE", NODES, 1, last, storage="memory"), own)
 
 
 def test_one_sample_does_not_tell_a_busy_replica_from_one_that_loads() -> None:

@@ -27,7 +27,7 @@ from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
 from symphony_doctor.workflows.restarter import Restarter, in_order
 
-from .test_only_copies import NODES, after, cache, holding, stream
+from .held_streams import NODES, after, cache, holding, stream
 
 EVERYTHING = Consent(pauses=True, unknown=True, losses=frozenset(NODES))
 

@@ -1,4 +1,4 @@
-"""The answer of ok-to-stop, from clusters made by hand. tests/integration/commands/test_ok_to_stop.py stops the nodes."""
+"""The answer of ok-to-stop, from clusters made by hand. test_ok_to_stop.py stops the nodes."""
 
 from __future__ import annotations
 

@@ -21,9 +21,10 @@ from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
-from symphony_doctor.lab.identity import mirror_imports, sign_user_account
-from tests.integration.conftest import Doctor
+from symphony_doctor.lab.identity import sign_user_account
 from tests.measure.remedies import faults
+from tests.support.clients import allow
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 
@@ -39,17 +40,6 @@ async def clients(lab: Lab, account: str, *nodes: str) -> AsyncIterator[None]:
         for node in nodes:
             await held.enter_async_context(lab.client(account, node))
         yield
-
-
-async def allow(lab: Lab, account: str, **limits: int) -> None:
-    """Push a JWT with these limits of an account, by their keys in the JWT."""
-    owner = common.user(lab, account)
-    imports = mirror_imports(owner.key, lab.keys.identity.symphony.key)
-    claims = jwt_make.account_claims(owner.key, owner.name, jetstream=jwt_make.UNLIMITED_JETSTREAM, imports=imports)
-    claims["nats"]["limits"] |= limits
-    jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=int(time.time()))
-    async with lab.system_client() as system:
-        await control.push_account(system, jwt, expect=len(lab.nodes))
 
 
 def test_ac007_fault_all_connections_taken(start: Callable[..., Lab]) -> None:

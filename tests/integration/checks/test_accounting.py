@@ -22,9 +22,9 @@ from nats.aio.msg import Msg
 
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
 from tests.measure.remedies.hosts import find_nats
 from tests.support.background import end
+from tests.support.diagnosing import Doctor
 from tests.support.program import call
 
 pytestmark = pytest.mark.cluster

@@ -16,8 +16,8 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.info import greet
-from tests.integration.checks.test_closed_connections import anonymous_codes
-from tests.integration.conftest import Doctor
+from tests.support.bundling import anonymous_codes
+from tests.support.diagnosing import Doctor
 from tests.support.program import call
 
 pytestmark = pytest.mark.cluster

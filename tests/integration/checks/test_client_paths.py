@@ -21,7 +21,7 @@ from symphony_doctor.sources.nats.credentials import Tls, creds_file
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import cluster_of, gather
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.program import doctor
 from tests.support.running_proxies import Proxy
 

@@ -8,9 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.checks.test_faults import roots
-from tests.integration.conftest import Doctor
 from tests.support.clocks import shift_clock
+from tests.support.diagnosing import Doctor, roots
 
 pytestmark = pytest.mark.cluster
 

@@ -14,9 +14,9 @@ from nats.aio.client import Client
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from tests.integration.checks.test_refused_clients import ignore, until_closed
-from tests.integration.conftest import Doctor
-from tests.support.program import call
+from tests.support.bundling import anonymous_codes
+from tests.support.clients import ignore, until_closed
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 
@@ -63,13 +63,6 @@ async def stay_until_cut(lab: Lab, url: str, name: str = "application") -> None:
 def findings(lab: Lab, codes: str = "LB012,LB013,SV010,SV017") -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = Doctor(lab).run("nats", "--select", codes)[1]["findings"]
     return found
-
-
-def anonymous_codes(lab: Lab, code: str) -> list[str]:
-    """Return the codes that one check finds in a bundle with pseudonyms."""
-    file = lab.root.parent / f"{code}.tar.gz"
-    call("bundle", "collect", *Doctor(lab).arguments("both"), "--anonymize", "--output", file)
-    return [each["code"] for each in Doctor(lab).run_with("--bundle", str(file), "--select", code)[1]["findings"]]
 
 
 def first_found(lab: Lab, make: Callable[[str], Any]) -> dict[str, Any]:

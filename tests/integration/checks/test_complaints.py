@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor, StartBroken, call
+from tests.support.diagnosing import Doctor, StartBroken
+from tests.support.program import call
 
 pytestmark = pytest.mark.cluster
 

@@ -11,7 +11,7 @@ import pytest
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 STREAM = f"KV_{buckets.EXTENSION_BUCKETS[0]}"

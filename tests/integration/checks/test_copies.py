@@ -9,7 +9,7 @@ import re
 import shlex
 import shutil
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
@@ -25,7 +25,6 @@ from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress
 from symphony_doctor.lab.ports import Reservation
-from tests.integration.conftest import Doctor
 from tests.measure.healing.trial import fix
 from tests.measure.joining import instance
 from tests.measure.remedies import contents, faults
@@ -34,32 +33,15 @@ from tests.measure.remedies.following import follow, roots, wait_healthy
 from tests.measure.remedies.hosts import hosts
 from tests.measure.remedies.trial import diagnose
 from tests.support.background import end
+from tests.support.damaged_copies import MESSAGES, damage, fill
+from tests.support.diagnosing import Doctor
 from tests.support.servers import NEWEST, server_of
 
 pytestmark = pytest.mark.cluster
 
 NODES = ("node1", "node2", "node3")
 _Found = TypeVar("_Found")
-MESSAGES = 80
 SAMPLES = ("--samples", "2", "--interval", "1s")
-
-
-async def fill(lab: Lab, stream: str, **settings: object) -> None:
-    """Create a stream with several message blocks: the server makes them small if max_bytes is."""
-    async with lab.client("alice") as client:
-        await buckets.create_streams(client, [contents.configuration(stream, 3) | {"max_bytes": 120_000} | settings])
-        for number in range(MESSAGES):
-            await buckets.put(client, f"{stream}.{number}", os.urandom(1200))
-
-
-async def damage(lab: Lab, node: str, streams: Iterable[str]) -> None:
-    """Cut a block in the middle of some streams in half."""
-    await lab.stop_node(node)
-    for stream in streams:
-        (block,) = (lab.node(node).directory / layout.STORAGE).glob(f"jetstream/*/streams/{stream}/msgs/2.blk")
-        os.truncate(block, block.stat().st_size // 2)
-    await lab.start_node(node)
-    await lab.wait_healthy()
 
 
 async def counts(lab: Lab, stream: str) -> dict[str, int]:

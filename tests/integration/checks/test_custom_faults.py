@@ -18,8 +18,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.identity import create_identity, sign_user_account
-from tests.integration.checks.test_faults import above_info, roots
-from tests.integration.conftest import MODES, Doctor
+from tests.support.diagnosing import MODES, Doctor, above_info, roots
 
 pytestmark = pytest.mark.cluster
 

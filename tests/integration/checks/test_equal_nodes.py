@@ -17,8 +17,8 @@ from symphony_doctor.lab import buckets, control, layout, leadership, processes
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.ports import Reservation
-from tests.integration.conftest import Doctor
 from tests.measure.remedies import faults
+from tests.support.diagnosing import Doctor
 from tests.support.program import call
 
 pytestmark = pytest.mark.cluster

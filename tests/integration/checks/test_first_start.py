@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import MODES, Doctor, StartBroken
+from tests.support.diagnosing import MODES, Doctor, StartBroken
 from tests.support.program import PROGRAM, doctor
 
 pytestmark = pytest.mark.cluster

@@ -17,11 +17,11 @@ from nats.aio.client import Client
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.checks.test_copies import damage, fill
-from tests.integration.conftest import Doctor
 from tests.measure.remedies import contents
 from tests.measure.remedies.following import wait_healthy
 from tests.support.background import end
+from tests.support.damaged_copies import damage, fill
+from tests.support.diagnosing import Doctor
 from tests.support.servers import NEWEST, server_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough]

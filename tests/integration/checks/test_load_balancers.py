@@ -14,7 +14,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.model.load_balancer import Service
 from symphony_doctor.testing.load_balancers import page_examples
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 

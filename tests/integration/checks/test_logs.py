@@ -16,7 +16,8 @@ import pytest
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from tests.integration.conftest import PROGRAM, Doctor, StartBroken
+from tests.support.diagnosing import Doctor, StartBroken
+from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 

@@ -14,7 +14,7 @@ from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.identity import sign_symphony, sign_user_account
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 ORIGIN, VIEW = "KV_ext_prices", "KV_ext_view"

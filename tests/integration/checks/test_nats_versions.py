@@ -41,7 +41,7 @@ from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secre
 from tests.measure.remedies.hosts import find_nats
 from tests.support.broken_clusters import broken_clusters
 from tests.unit.checks.message_flows import consumer, having, stream
-from tests.unit.checks.test_streams import plus
+from tests.unit.checks.stream_states import plus
 
 PROGRAMS = {"oldest": os.environ.get("OLDEST_NATS_CLI"), "newest": find_nats()}
 

@@ -19,8 +19,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.model.command import EXPORT_CREDENTIALS
-from tests.integration.checks.test_faults import roots
-from tests.integration.conftest import Doctor, StartBroken
+from tests.support.diagnosing import Doctor, StartBroken, roots
 
 NATS = shutil.which("nats", path=f"/usr/local/bin{os.pathsep}{os.environ.get('PATH', '')}")
 

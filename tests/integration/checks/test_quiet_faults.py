@@ -14,7 +14,7 @@ import pytest
 
 from symphony_doctor.lab import helpers, layout
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor, StartBroken
+from tests.support.diagnosing import Doctor, StartBroken
 
 pytestmark = pytest.mark.cluster
 

@@ -18,7 +18,8 @@ from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
 from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
+from tests.support.clients import ignore, until_closed
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 
@@ -32,10 +33,6 @@ def credentials(account_seed: str, name: str, folder: Path, deny: Iterable[str] 
     return str(file)
 
 
-async def ignore(_: Exception) -> None:
-    """Take no notice of what the client complains of."""
-
-
 @asynccontextmanager
 async def connected(lab: Lab, file: str) -> AsyncIterator[Client]:
     """Connect to one node, and leave no socket behind where it refuses."""
@@ -45,10 +42,6 @@ async def connected(lab: Lab, file: str) -> AsyncIterator[Client]:
         yield client
     finally:
         await client.close()
-
-
-async def until_closed(client: Client) -> str | None:
-    return None if client.is_closed else "the server keeps the connection"
 
 
 def test_sv010_fault_refused_clients(start: Callable[..., Lab], tmp_path: Path) -> None:

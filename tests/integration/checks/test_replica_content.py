@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor, StartBroken
+from tests.support.diagnosing import Doctor, StartBroken
 
 pytestmark = pytest.mark.cluster
 

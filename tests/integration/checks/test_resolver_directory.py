@@ -18,7 +18,7 @@ from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import create_identity, create_user_account
 from symphony_doctor.lab.server import find_server
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = [
     pytest.mark.cluster,

@@ -15,7 +15,7 @@ from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.ports import Reservation
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.route_proxy import RouteProxy
 
 pytestmark = pytest.mark.cluster

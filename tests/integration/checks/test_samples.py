@@ -28,7 +28,7 @@ from symphony_doctor.testing import installed_checks, judge
 from symphony_doctor.workflows.bundle import BundleOptions, make_bundle
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 from symphony_doctor.workflows.gather import cluster_of, gather
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 

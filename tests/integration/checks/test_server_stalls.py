@@ -17,7 +17,7 @@ from nats.js.api import StorageType
 
 from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 

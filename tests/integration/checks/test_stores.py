@@ -24,7 +24,8 @@ from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
-from tests.integration.conftest import PROGRAM, Doctor
+from tests.support.diagnosing import Doctor
+from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 

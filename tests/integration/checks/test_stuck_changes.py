@@ -13,8 +13,8 @@ from nats.errors import TimeoutError as LateError
 
 from symphony_doctor.lab import leadership
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
 from tests.support.background import end
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 

@@ -22,9 +22,9 @@ from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.lab import certificates, identity, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from tests.integration.conftest import Doctor
 from tests.support import sshd
 from tests.support.bundling import collect, unpacked
+from tests.support.diagnosing import Doctor
 from tests.support.program import Done, doctor, free_port
 
 pytestmark = pytest.mark.cluster

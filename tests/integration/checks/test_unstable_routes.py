@@ -14,7 +14,7 @@ import pytest
 from symphony_doctor.lab import control, layout, leadership
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 

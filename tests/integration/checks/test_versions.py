@@ -12,8 +12,7 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
-from tests.integration.checks.test_faults import above_info, roots
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor, above_info, roots
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 
 UNPROVEN = 3

@@ -17,8 +17,9 @@ import pytest
 
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import MODES, PROGRAM, Doctor, StartBroken
 from tests.support.bundling import collect, unpacked
+from tests.support.diagnosing import MODES, Doctor, StartBroken
+from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 

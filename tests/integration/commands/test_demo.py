@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.commands.test_lab import processes_of, wait_until_gone
+from tests.support.lab_processes import processes_of, wait_until_gone
 from tests.support.program import PROGRAM, assert_clean, doctor
 
 pytestmark = pytest.mark.cluster

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.how_to import Documented, name_directories
 from tests.support.program import doctor
 

@@ -30,8 +30,9 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.repair_access import repair_access_of
-from tests.integration.conftest import PROGRAM, StartBroken
+from tests.support.diagnosing import StartBroken
 from tests.support.fixing import Repairer, snapshot, stream_config, update_stream
+from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 

@@ -14,8 +14,8 @@ import pytest
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress
-from tests.integration.conftest import PROGRAM
 from tests.support.fixing import Killer, journal_text
+from tests.support.program import PROGRAM
 
 IDENTITY = create_identity()
 NODES = tuple(NodeAddress(f"node{at}", 4220 + at, 9220 + at, 6220 + at, 8080 + at) for at in (1, 2, 3))

@@ -11,7 +11,7 @@ import pytest
 
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import StartBroken
+from tests.support.diagnosing import StartBroken
 from tests.support.fixing import Repairer
 
 pytestmark = pytest.mark.cluster

@@ -14,9 +14,10 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.remedies.lock import locked
-from tests.integration.conftest import PROGRAM, StartBroken
 from tests.support.cutting import Cutter
+from tests.support.diagnosing import StartBroken
 from tests.support.fixing import Killer, Repairer, journal_text, leader_of, stream_config, update_stream
+from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 

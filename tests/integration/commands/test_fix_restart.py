@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import StartBroken
+from tests.support.diagnosing import StartBroken
 from tests.support.fixing import Repairer
 from tests.support.program import call, lab_service
 

@@ -14,31 +14,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.how_to import Documented
+from tests.support.lab_processes import processes_of, wait_until_gone
 from tests.support.program import PROGRAM, doctor
 
 pytestmark = pytest.mark.cluster
-
-
-def processes_of(folder: Path) -> list[str]:
-    """The command lines of all processes that have something to do with a directory."""
-    found = []
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            command = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-            place = (process / "cwd").readlink()
-        except OSError:
-            continue
-        if str(folder) in command or place.is_relative_to(folder):
-            found.append(command)
-    return found
-
-
-def wait_until_gone(folder: Path) -> None:
-    """Wait for the end of what was killed: the kernel takes a moment."""
-    deadline = time.monotonic() + 20
-    while processes_of(folder):
-        assert time.monotonic() < deadline, processes_of(folder)
-        time.sleep(0.05)
 
 
 def test_up_break_down(tmp_path: Path) -> None:

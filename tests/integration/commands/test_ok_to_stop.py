@@ -21,8 +21,9 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from tests.integration.conftest import PROGRAM, Doctor, StartBroken
 from tests.support.background import end
+from tests.support.diagnosing import Doctor, StartBroken
+from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 

@@ -10,7 +10,7 @@ import pytest
 from lxml import html
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.program import doctor
 
 pytestmark = pytest.mark.cluster

@@ -16,7 +16,7 @@ import pytest
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports.html.page import to_html
 from tests.unit.reports import builder, page, scenes
-from tests.unit.reports.test_html_page import evil
+from tests.unit.reports.hostile_report import evil
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 

@@ -19,9 +19,9 @@ import pytest
 
 from symphony_doctor.formats.pprof import texts_of
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import PROGRAM, Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.fake_server import listening
-from tests.support.program import doctor
+from tests.support.program import PROGRAM, doctor
 
 pytestmark = pytest.mark.cluster
 

@@ -14,7 +14,7 @@ from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import JetStreamLimits
 from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.servers import NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster

@@ -23,7 +23,7 @@ from symphony_doctor.sources.channel import Channel
 from symphony_doctor.sources.collect import public_address
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.credentials import Tls, creds_file
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.how_to import Documented
 from tests.support.probing import (
     add_key,

@@ -15,7 +15,7 @@ import pytest
 from symphony_doctor.lab import buckets, layout, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from tests.integration.conftest import Doctor, StartBroken
+from tests.support.diagnosing import Doctor, StartBroken
 from tests.support.how_to import Documented
 from tests.support.program import doctor as call
 from tests.support.program import lab_service

@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import PROGRAM, Doctor
+from tests.support.diagnosing import Doctor
+from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 

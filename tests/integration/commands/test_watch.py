@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import PROGRAM, Doctor
-from tests.support.program import doctor
+from tests.support.diagnosing import Doctor
+from tests.support.program import PROGRAM, doctor
 
 pytestmark = pytest.mark.cluster
 

@@ -21,7 +21,7 @@ from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from tests.integration.checks.test_account_states import allow
+from tests.support.clients import allow
 
 pytestmark = pytest.mark.cluster
 

@@ -12,7 +12,7 @@ import pytest
 
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.sources.observation import NodeFiles
-from tests.integration.sources.test_hostile_bundles import pack, with_snapshot
+from tests.support.archives import pack, with_snapshot
 from tests.support.bombs import BOMBS, of, sound
 
 MEMORY = 90 * 1024 * 1024

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import StartBroken
-from tests.integration.sources.test_kubernetes import PODS, configure
 from tests.support.containers import CAN_RUN, COMPOSE, WHY, Daemon, daemon, paste
+from tests.support.diagnosing import StartBroken
 from tests.support.how_to import Documented
 from tests.support.images import IMAGE
 from tests.support.kubernetes import wait
 from tests.support.live_nodes import assert_seen_whole
+from tests.support.pod_nodes import PODS, configure
 from tests.support.program import Done, doctor, free_port, listing
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not CAN_RUN, reason=WHY)]

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.program import Done, doctor, listing
 
 pytestmark = pytest.mark.cluster

@@ -20,7 +20,7 @@ from symphony_doctor.sources.observation import NodeFiles
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from tests.integration.sources.test_races import above_info, meanwhile
+from tests.support.moving import above_info, meanwhile
 from tests.support.program import Done, doctor
 
 pytestmark = pytest.mark.cluster

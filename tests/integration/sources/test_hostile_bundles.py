@@ -3,45 +3,21 @@
 from __future__ import annotations
 
 import gzip
-import io
-import json
 import os
 import tarfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.manifest import KIND, MANIFEST, SCHEMA, SNAPSHOT, Manifest, entry_of, to_json
+from symphony_doctor.bundles.manifest import SCHEMA, SNAPSHOT, to_json
 from symphony_doctor.errors import InputError
 from symphony_doctor.sources import archive
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.sources.observation import Snapshot
+from tests.support.archives import Member, manifest, member, pack, with_snapshot
 
 EMPTY = to_json(Snapshot, Snapshot(1.0, network=False, credentials=False, files=True, observations=()))
-
-Member = tuple[tarfile.TarInfo, bytes]
-
-
-def member(name: str, content: bytes = b"", **fields: object) -> Member:
-    info = tarfile.TarInfo(name)
-    info.size = len(content)
-    for field, value in fields.items():
-        setattr(info, field, value)
-    return info, content
-
-
-def manifest(*files: tuple[str, bytes], **changes: object) -> Member:
-    made = Manifest(KIND, SCHEMA, "0", 1.0, "host", "key", (), tuple(entry_of(BundleFile(*each)) for each in files))
-    return member(MANIFEST, json.dumps({**json.loads(to_json(Manifest, made)), **changes}).encode())
-
-
-def pack(path: Path, members: Iterable[Member]) -> Path:
-    with tarfile.open(path, "w:gz") as packed:
-        for info, content in members:
-            packed.addfile(info, io.BytesIO(content))
-    return path
 
 
 GOOD = (manifest((SNAPSHOT, EMPTY)), member(SNAPSHOT, EMPTY))
@@ -55,10 +31,6 @@ def refusal(path: Path) -> str:
 
 def test_the_bundle_that_the_others_are_made_from_is_good(tmp_path: Path) -> None:
     assert read_bundle(pack(tmp_path / "b.tar.gz", GOOD)).snapshot.observed_at == 1.0
-
-
-def with_snapshot(data: bytes) -> tuple[Member, ...]:
-    return manifest((SNAPSHOT, data)), member(SNAPSHOT, data)
 
 
 CASES: dict[str, tuple[tuple[Member, ...], str]] = {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import re
 import shutil
@@ -21,6 +20,7 @@ from tests.support.containers import paste
 from tests.support.how_to import Documented
 from tests.support.images import IMAGE, save_layer, save_without_shell
 from tests.support.kubernetes import CAN_RUN, WHY, Kubernetes, cluster, import_image, wait
+from tests.support.pod_nodes import PODS, configure
 from tests.support.program import Done, doctor
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not CAN_RUN, reason=WHY)]
@@ -33,7 +33,6 @@ WITHIN = 200.0
 """Seconds for one run: other tests keep the machine busy."""
 
 NODES = ("node1", "node2", "node3")
-PODS = ("symphony-0", "symphony-1", "symphony-2")
 _LABELS = {"app.kubernetes.io/name": "symphony"}
 _START = """printf '%-31s\\n' "$IP $POD" | dd of=/etc/hosts bs=32 seek=${POD#symphony-} conv=notrunc
 cd /opt/symphony; while [ ! -e nats.config ]; do sleep 0.1; done
@@ -78,33 +77,6 @@ def budget(namespace: str = NAMESPACE) -> dict[str, Any]:
         "metadata": {"name": "symphony", "namespace": namespace},
         "spec": {"maxUnavailable": 1, "selector": {"matchLabels": _LABELS}},
     }  # fmt: skip
-
-
-def configure(data: Path, origin: Path) -> None:
-    """Give each pod the directory of a node, with routes to the other pods."""
-    for number, pod in enumerate(PODS, 1):
-        source, target = origin / f"node{number}", data / pod
-        others = "\n".join(f"nats-route://{name}:6222" for name in PODS if name != pod)
-        text = (source / "nats.config").read_text()
-        for pattern, new in (
-            (r"(?m)^host: .*\nport: .*", "host: 0.0.0.0\nport: 4222"),
-            (r"websocket \{\n.*\n.*", "websocket {\n  host: 0.0.0.0\n  port: 9222"),
-            (r"listen: .*", "listen: 0.0.0.0:6222"),
-            (r"routes: \[[^]]*\]", f"routes: [\n{others}\n]"),
-            (r"logfile: .*\n", ""),
-        ):
-            text, count = re.subn(pattern, new, text)
-            assert count == 1, pattern
-        settings = json.loads((source / "symphony.config").read_text())
-        settings.setdefault("network", {})["uiport"] = 8080
-        shutil.copytree(source, target, dirs_exist_ok=True, ignore=shutil.ignore_patterns("nats.*"))
-        (target / "symphony.config").write_text(json.dumps(settings))
-        (target / "ui" / "api" / "v1").mkdir(parents=True)
-        for name in ("ping", "health", "ready", "symphonyinfo"):
-            (target / "ui" / "api" / "v1" / name).write_text('{"message": "pong"}')
-        # the pod starts its server as soon as this exists
-        (target / "new").write_text(text)
-        (target / "new").rename(target / "nats.config")
 
 
 @pytest.fixture(scope="module")

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import os
 import shutil
-import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,39 +15,13 @@ import pytest
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
+from tests.support.moving import above_info, meanwhile
 from tests.support.program import Done, doctor
 
 pytestmark = pytest.mark.cluster
 
 RUNS = 4
 """Runs in which nothing may be found: each meets the cluster in another moment."""
-
-
-@contextlib.contextmanager
-def meanwhile(step: Callable[[int], None]) -> Iterator[None]:
-    """Take one step after the other in a thread until the block ends."""
-    over = threading.Event()
-    failed: list[BaseException] = []
-
-    def steps() -> None:
-        try:
-            for number in itertools.count(1):
-                if over.is_set():
-                    return
-                step(number)
-                over.wait(0.005)
-        except BaseException as error:  # noqa: BLE001 - raised where it is waited for
-            failed.append(error)
-
-    thread = threading.Thread(target=steps)
-    thread.start()
-    try:
-        yield
-    finally:
-        over.set()
-        thread.join()
-    if failed:
-        raise failed[0]
 
 
 def run_doctor(*arguments: str | Path) -> Done:
@@ -65,12 +37,6 @@ def run_while(work: Callable[[], Coroutine[object, object, None]], *arguments: s
         # here and not in the thread: what a thread has started ends with it
         asyncio.run(work())
         return running.result()
-
-
-def above_info(done: Done) -> list[tuple[str, str, list[str]]]:
-    return [
-        (each["code"], each["title"], each["nodes"]) for each in done.report["findings"] if each["severity"] != "info"
-    ]
 
 
 def write_over(path: Path, cut: int) -> None:

@@ -25,7 +25,7 @@ from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.nats.server import PAGE
 from symphony_doctor.sources.observation import Address, Observation, ServerAnswers
 from symphony_doctor.sources.request import Request
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 from tests.support.program import Done, doctor, listing
 
 pytestmark = pytest.mark.cluster

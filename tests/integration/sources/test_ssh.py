@@ -17,8 +17,8 @@ import pytest
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.remedies.lock import locked
-from tests.integration.conftest import StartBroken
 from tests.support.bundling import unpacked
+from tests.support.diagnosing import StartBroken
 from tests.support.live_nodes import assert_seen_whole
 from tests.support.program import PROGRAM, Done, doctor, lab_service, listing
 from tests.support.sshd import CAN_SUDO, SSH, SSHD, USER, WHY, Host, children_named, host, key, relay

@@ -24,8 +24,8 @@ from symphony_doctor.formats.logs.messages import read_message
 from symphony_doctor.lab import certificates, startup
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from tests.integration.checks.test_faults import above_info, roots
-from tests.integration.conftest import PROGRAM, Doctor, StartBroken
+from tests.support.diagnosing import Doctor, StartBroken, above_info, roots
+from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 

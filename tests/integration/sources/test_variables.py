@@ -9,7 +9,7 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from tests.integration.conftest import Doctor
+from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
 

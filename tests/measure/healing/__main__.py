@@ -1,8 +1,9 @@
 """Usage: python -m tests.measure.healing [--logs DIR] [--list] [--kills NUMBER] [FAULT ...]
 
 Each fault of `symphony-doctor lab break` is made in a new cluster with data. Then `symphony-doctor fix --yes --restart`
-runs once. The table tells whether the cluster is healthy afterwards, and what it lost. Scenarios of tests.measure.remedies work
-too. With --kills, that many repairs are killed before, each at a random moment, and undone.
+runs once. The table tells whether the cluster is healthy afterwards, and what it lost.
+Scenarios of tests.measure.remedies work too.
+With --kills, that many repairs are killed before, each at a random moment, and undone.
 """
 
 from __future__ import annotations

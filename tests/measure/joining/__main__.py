@@ -1,4 +1,4 @@
-"""``python -m tests.measure.joining``: one instance becomes three nodes, then five; one is replaced; nothing may be missing.
+"""One instance becomes three nodes, then five; one is replaced; nothing may be missing.
 
 After each step, and after a restart of every node, all messages, sequences and acknowledgements are compared.
 """

@@ -1,4 +1,4 @@
-"""``python -m tests.measure.places compose|kubernetes [FAULT ...]``: prints one line for each fault and way of access."""
+"""``python -m tests.measure.places compose|kubernetes [FAULT ...]``: prints a line for each fault and access."""
 
 from __future__ import annotations
 

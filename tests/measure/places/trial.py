@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from symphony_doctor.lab.cluster import Lab
-from tests.integration.checks.test_faults import EXPECTED
+from tests.support.expected import EXPECTED
 from tests.support.program import doctor
 
 from .runtimes import Runtime, servers_in

@@ -3,34 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Seen, Severity, StreamState
-from symphony_doctor.testing import SYMPHONY, USER, changed, healthy, rebuilt
+from symphony_doctor.api import Severity
+from symphony_doctor.testing import SYMPHONY, USER, healthy
 
-from .judging import only, silent, with_streams
-
-BOTH = ("service", "stream")
-
-
-def sharing(exports: tuple[str, ...], imports: tuple[tuple[str, str], ...], prefix: str = "JS.symphony.API") -> Cluster:
-    """Let the user mirror a bucket of the Symphony account, with these exports and imports."""
-
-    def mirror(_: str, state: StreamState) -> StreamState:
-        if state.config.mirror is None:
-            return state
-        settings = (("mirror.external.api", f'"{prefix}"'),)
-        return replace(state, config=replace(state.config, settings=settings))
-
-    cluster = with_streams(healthy(), mirror)
-    for node in cluster.nodes:
-        claims = tuple(
-            replace(each, token=replace(each.token, exports=exports if each.key == SYMPHONY else (), imports=imports))
-            for each in node.account_claims.get()
-        )
-        cluster = changed(cluster, node.name, account_claims=Seen(claims, "accounts"))
-    return rebuilt(cluster, cluster.nodes)
-
+from .account_states import BOTH, sharing
+from .judging import only, silent
 
 FROM_SYMPHONY = tuple((SYMPHONY, kind) for kind in BOTH)
 

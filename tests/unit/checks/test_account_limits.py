@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Seen, Severity, Tier
-from symphony_doctor.testing import USER, changed, healthy
+from symphony_doctor.api import Cluster, Severity, Tier
+from symphony_doctor.testing import USER, healthy
 
+from .account_states import connected
 from .judging import only, silent, skipped
 
 
@@ -17,19 +18,6 @@ def allowed(cluster: Cluster, **limits: object) -> Cluster:
         replace(each, token=replace(each.token, **limits)) if each.key == USER else each for each in cluster.accounts
     )
     return replace(cluster, accounts=accounts)
-
-
-def connected(**clients: int | None) -> Cluster:
-    """Let the user have so many clients on each node; ``None`` where a server does not tell."""
-    cluster = healthy(3)
-    for name, count in clients.items():
-        node = cluster.node(name)
-        assert node is not None
-        assert isinstance(node.server, Seen)
-        reported = None if count is None else ((USER, count),)
-        server = replace(node.server, value=replace(node.server.value, account_connections=reported))
-        cluster = changed(cluster, name, server=server)
-    return cluster
 
 
 def test_ac007_absent() -> None:

@@ -16,17 +16,9 @@ from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.identity import Flaw, Located, Tier
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, SYSTEM, USER, changed, healthy, judge, token
 
+from .account_states import everywhere, lacking, with_user
 from .judging import found, only, silent
-from .test_jwts import everywhere, with_user
 from .trees import Tree
-
-
-def lacking(cluster: Cluster, node: str) -> Cluster:
-    """Take the user's account away from one node's resolver."""
-    there = cluster.node(node)
-    assert there is not None
-    assert isinstance(there.accounts, Seen)
-    return changed(cluster, node, accounts=Seen(there.accounts.value - {USER}, "accounts"))
 
 
 def test_ac001_absent_on_three_nodes(tmp_path: Path) -> None:

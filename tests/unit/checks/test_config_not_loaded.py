@@ -3,31 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, LogEvent, LogKind, Missing, Running, Seen, State, StreamDirectory
 from symphony_doctor.testing import NOW, changed, healthy, judge, log
 
+from .configurations import digests
 from .judging import only, silent, skipped
 
 REASON = "config reload not supported for Websocket"
-
-
-def digests(file: str, loaded: str, cluster: Cluster | None = None, *, written_after: float = -1000.0) -> Cluster:
-    cluster = cluster or healthy(3)
-    node = cluster.node("node2")
-    assert node is not None
-    config, server = node.nats_config, node.server
-    assert isinstance(config, Seen)
-    assert isinstance(server, Seen)
-    return changed(
-        cluster,
-        "node2",
-        nats_config=replace(
-            config, value=replace(config.value, digest=file, written_at=server.value.config_loaded_at + written_after)
-        ),
-        server=replace(server, value=replace(server.value, config_digest=loaded)),
-    )
 
 
 def refused(reason: str = REASON, *, count: int = 1, stopped: bool = False) -> Cluster:

@@ -13,7 +13,7 @@ from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, judge
 from symphony_doctor.testing.load_balancers import behind
 
-from .test_load_balancers import PROXIES, findings, on_one_host, outcome
+from .balancers import PROXIES, findings, on_one_host, outcome
 
 SCRIPT = "script-src 'self' 'unsafe-inline' 'unsafe-eval' blob:"
 GOOD = f"default-src 'self'; {SCRIPT}; connect-src 'self' wss: https://login.example.com"

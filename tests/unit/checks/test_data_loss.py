@@ -13,28 +13,22 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Command, Missing, Operation, Prediction, Reason, Seen, State, StreamKey
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.lasting import unconfirmed
-from symphony_doctor.lab.identity import create_identity
-from symphony_doctor.lab.layout import write_node
-from symphony_doctor.model.cluster import ONE_SAMPLE, Node
+from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import (
     Assignment,
-    MetaStore,
     MetaView,
     Position,
-    Store,
     StreamConfig,
     StreamDirectory,
     StreamState,
     UnusedStore,
 )
 from symphony_doctor.model.log import NEW_META_GROUP, LogEvent, LogKind
-from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Health, Running
 from symphony_doctor.testing import (
     NOW,
     SYMPHONY,
-    SYSTEM,
     USER,
     changed,
     healthy,
@@ -47,9 +41,9 @@ from symphony_doctor.testing import (
 
 from .judging import only, silent, with_log, with_streams
 from .meta_groups import assignment, entry, record, write_meta_group, write_stream
+from .node_data import NODES, holding, known_streams, node_of, single, store, wizard_on_two
 from .trees import Tree
 
-NODES = ("node1", "node2", "node3")
 ORDERS = StreamKey(USER, "ORDERS")
 
 
@@ -64,17 +58,9 @@ def tree(tmp_path: Path) -> Tree:
     return made
 
 
-def store(tree: Tree, name: str) -> Path:
-    return tree.directory(name) / "storage" / "jetstream"
-
-
 def lose_meta_group(tree: Tree, *names: str) -> None:
     for name in names:
         shutil.rmtree(store(tree, name) / tree.identity.system.key / "_js_")
-
-
-def node_of(cluster: Cluster, name: str) -> Node:
-    return next(node for node in cluster.nodes if node.name == name)
 
 
 def down(cluster: Cluster, *names: str) -> Cluster:
@@ -93,11 +79,6 @@ def down(cluster: Cluster, *names: str) -> Cluster:
 @pytest.mark.parametrize("code", ["DL001", "DL002", "DL003", "DL004", "DL005", "JS013"])
 def test_a_stopped_cluster_is_at_no_risk(code: str, tree: Tree) -> None:
     assert judge(code, tree.cluster()).findings == ()
-
-
-def wizard_on_two(tree: Tree) -> None:
-    for at, name in enumerate(NODES[1:], 1):
-        write_node(tree.directory(name), tree.addresses[at], tree.addresses, create_identity())
 
 
 def two_disks_lost(tree: Tree) -> None:
@@ -385,27 +366,6 @@ def test_dl002_fault_the_empty_nodes_have_won_a_moment_ago() -> None:
 
 
 # DL003
-
-
-def known_streams(cluster: Cluster, *streams: Assignment) -> Cluster:
-    """Give every disk a state of the meta group with further streams."""
-    state = MetaStore(SYSTEM, 3, tuple(map(peer_id, NODES)), 40, streams)
-    for node in cluster.nodes:
-        kept: Store = replace(node.store.get(), meta=Seen(state, "storage"))
-        cluster = changed(cluster, node.name, store=Seen(kept, "storage"))
-    return cluster
-
-
-def single(node: str, *, storage: str = "file", is_mirror: bool = False) -> Assignment:
-    return Assignment(USER, "ORDERS", 1, storage, (peer_id(node),), is_mirror=is_mirror)
-
-
-def holding(cluster: Cluster, node: str, name: str) -> Cluster:
-    """Add the directory of a stream to the store of a node."""
-    directories = node_of(cluster, node).stream_directories.get()
-    config = StreamConfig(name, "file", 1, None, (), ())
-    added = StreamDirectory(USER, name, config, None)
-    return changed(cluster, node, stream_directories=Seen((*directories, added), "storage"))
 
 
 def test_dl003_fault_the_only_copy_is_on_a_node_that_is_down() -> None:

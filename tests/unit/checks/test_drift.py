@@ -15,17 +15,9 @@ from symphony_doctor.model.finding import Subject
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, judge
 
+from .configurations import edit_json
 from .judging import causes, found, only, silent
 from .trees import Tree, seen_offline
-
-
-def edit_json(tree: Tree, node: str, **groups: object) -> None:
-    """Set top-level groups of a symphony.config."""
-
-    def change(text: str) -> str:
-        return json.dumps({**json.loads(text), **groups}, indent=4)
-
-    tree.edit(node, "symphony.config", change)
 
 
 def test_cf008_absent_on_three_nodes(tmp_path: Path) -> None:

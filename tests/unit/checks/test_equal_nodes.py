@@ -15,11 +15,10 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge
 
+from .configurations import digests, edit_json
 from .judging import jetstream_of, only, silent, skipped
-from .test_config_not_loaded import digests
-from .test_drift import edit_json
-from .test_kubernetes import POD
-from .test_route_connections import serving
+from .links import serving
+from .pods import POD
 from .trees import Tree
 
 DOWN = Seen(Running(up=False, how="refused"), "INFO")

@@ -5,22 +5,12 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, MetaView, Missing, Reason, Replica, Risk, Seen, peer_id
+from symphony_doctor.api import Missing, Reason, Replica, Risk, Seen, peer_id
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, judge
 
+from .links import GHOST, with_peers
 
-def with_peers(cluster: Cluster, *more: Replica, leader: str = "node1") -> Cluster:
-    node = cluster.node(leader)
-    assert node is not None
-    jetstream = node.jetstream.get()
-    assert jetstream.meta is not None
-    replicas = (*jetstream.meta.replicas, *more)
-    view = MetaView(leader, 1 + len(replicas), replicas)
-    return changed(cluster, leader, jetstream=Seen(replace(jetstream, meta=view), "JSZ"))
-
-
-GHOST = Replica("node4", current=False, offline=True, active=900.0, lag=7, peer=peer_id("node4"))
 NAMELESS = Replica(
     "Server name unknown at this time (peerID: Oyyg2pT3)",
     current=False,

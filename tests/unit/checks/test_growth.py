@@ -20,12 +20,11 @@ from symphony_doctor.testing import USER, changed, healthy, installed_checks, ju
 from symphony_doctor.testing.growth import instructions, two_samples
 
 from . import multiplying
+from .account_states import BOTH, connected, sharing
 from .judging import with_streams
 from .meta_groups import write_stream
 from .multiplying import multiplied
-from .test_account_imports import BOTH, sharing
-from .test_account_limits import connected
-from .test_data_loss import holding, known_streams, node_of, single, store, wizard_on_two
+from .node_data import holding, known_streams, node_of, single, store, wizard_on_two
 from .trees import Tree
 
 FEW = 40

@@ -8,41 +8,15 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.finding import Subject
 from symphony_doctor.model.identity import Flaw, OperatorIdentity, Preloaded
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, SYSTEM, changed, healthy, token
 
+from .configurations import operator, wizard
 from .judging import only, silent, skipped
 from .trees import Tree
-
-
-def operator(letter: str) -> Seen[OperatorIdentity]:
-    key = "O" + letter * 55
-    return Seen(OperatorIdentity((key,), (token("operator", key, key, name=f"operator {letter}"),)), "VARZ")
-
-
-def wizard(cluster: Cluster, node: str, letter: str, *, streams: int | None = None) -> Cluster:
-    """Give a node identities of its own, and so many stream directories."""
-    system, symphony = "A" + letter * 55, "A" + letter * 54 + "Q"
-    preload = tuple(
-        Preloaded(key, token("account", key, "O" + letter * 55), "nats.config") for key in (system, symphony)
-    )
-    cluster = changed(
-        cluster,
-        node,
-        operator=operator(letter),
-        system_account=Seen(system, "VARZ"),
-        preload=Seen(preload, "nats.config"),
-    )
-    if streams is not None:
-        there = cluster.node(node)
-        assert there is not None
-        assert isinstance(there.stream_directories, Seen)
-        cluster = changed(cluster, node, stream_directories=Seen(there.stream_directories.value[:streams], "storage"))
-    return cluster
 
 
 def test_id001_absent_on_three_nodes() -> None:

@@ -9,40 +9,17 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.nkey import public_of_seed
 from symphony_doctor.lab.identity import create_identity
-from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.identity import Located, OperatorIdentity, Token
 from symphony_doctor.testing import NOW, OPERATOR, SYSTEM, USER, changed, healthy, stream_state, token
 
+from .account_states import everywhere, with_user
 from .judging import causes, found, only, silent, with_streams
 from .trees import Tree
 
 DAY = 86_400
-
-
-def with_user(cluster: Cluster, node: str, **claims: object) -> Cluster:
-    """Give a node another JWT of the user's account, in its file and in what is known of it."""
-    there = cluster.node(node)
-    assert there is not None
-    assert isinstance(there.account_files, Seen)
-    assert isinstance(there.account_claims, Seen)
-    jwt = replace(token("account", USER, OPERATOR), **claims)
-    files = tuple(
-        AccountFile(file.name, file.size, jwt) if file.account == USER else file for file in there.account_files.value
-    )
-    known = tuple(
-        Account(each.key, each.name, jwt, each.where) if each.key == USER else each
-        for each in there.account_claims.value
-    )
-    return changed(cluster, node, account_files=Seen(files, "accounts"), account_claims=Seen(known, "accounts"))
-
-
-def everywhere(cluster: Cluster, **claims: object) -> Cluster:
-    for node in cluster.nodes:
-        cluster = with_user(cluster, node.name, **claims)
-    return cluster
 
 
 def test_id005_absent_on_three_nodes(tmp_path: Path) -> None:

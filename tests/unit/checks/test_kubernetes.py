@@ -12,42 +12,18 @@ from symphony_doctor.api import (
     ContainerExit,
     IngressRoute,
     Missing,
-    Pod,
     PodMount,
     PodService,
-    Probe,
     Reason,
     Seen,
     Severity,
     State,
 )
-from symphony_doctor.model.kubernetes import needs_quorum
 from symphony_doctor.testing import NOW, changed, healthy
 
 from .judging import only, silent, skipped
+from .pods import POD, probe
 
-
-def probe(path: str) -> Probe:
-    return Probe(path, 30, needs_quorum(path))
-
-
-POD = Pod(
-    namespace="prod",
-    name="symphony-0",
-    container="symphony",
-    workload="StatefulSet symphony",
-    machine="m0",
-    restarts=0,
-    waiting="",
-    last_exit=None,
-    memory_limit="2Gi",
-    mounts=(PodMount("/", "persistentVolumeClaim", "data", is_persistent=True),),
-    liveness=probe("/api/v1/ping"),
-    budgets=Seen(("symphony",), "poddisruptionbudgets"),
-    services=Seen((PodService("web", (9222, 8080), has_affinity=True),), "services"),
-    ingress_routes=Seen((IngressRoute("web", "web", "ws", 9222),), "ingresses"),
-    zone=Seen("", "nodes"),
-)
 CODES = ("K8001", "K8002", "K8003", "K8004", "K8005", "K8006")
 
 

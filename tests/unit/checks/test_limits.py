@@ -2,46 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, ConfigPitfall, Disk, Kind, NatsConfig, Seen, Severity, Subject
+from symphony_doctor.api import Cluster, ConfigPitfall, Disk, Kind, Seen, Severity, Subject
 from symphony_doctor.model.configuration import ResolverBlock
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, judge, without
 
+from .configurations import found, with_config, with_limits
 from .judging import causes, jetstream_of, only, silent, with_streams
 
 EDIT = "# Edit nats.config"
-
-
-def config_of(cluster: Cluster, name: str) -> NatsConfig:
-    node = cluster.node(name)
-    assert node is not None
-    return node.nats_config.get()
-
-
-def with_config(cluster: Cluster, name: str, /, **fields: Any) -> Cluster:
-    return changed(cluster, name, nats_config=Seen(replace(config_of(cluster, name), **fields), "nats.config"))
-
-
-def with_limits(cluster: Cluster, name: str, **limits: int | None) -> Cluster:
-    block = config_of(cluster, name).jetstream
-    assert block is not None
-    return with_config(cluster, name, jetstream=replace(block, **limits))
 
 
 def with_live(cluster: Cluster, name: str, **numbers: int) -> Cluster:
     node = cluster.node(name)
     assert node is not None
     return changed(cluster, name, jetstream=Seen(replace(node.jetstream.get(), **numbers), "JSZ"))
-
-
-def found(code: str, cluster: Cluster) -> list[tuple[str, tuple[str, ...]]]:
-    return [(each.subject.name, each.nodes) for each in judge(code, cluster).findings]
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])

@@ -7,7 +7,7 @@ import pytest
 from symphony_doctor.api import Subject
 from symphony_doctor.testing import judge
 
-from .test_load_balancers import findings, http, location, of_fixture, on_three_hosts, upstream
+from .balancers import findings, http, location, of_fixture, on_three_hosts, upstream
 
 
 @pytest.mark.parametrize(

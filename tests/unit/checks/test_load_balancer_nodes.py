@@ -8,17 +8,7 @@ from symphony_doctor.api import Missing, Seen, State, Subject
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, judge, replace
 
-from .test_load_balancers import (
-    HANDSHAKE,
-    PORTS,
-    findings,
-    http,
-    listening,
-    location,
-    on_three_hosts,
-    outcome,
-    upstream,
-)
+from .balancers import HANDSHAKE, PORTS, findings, http, listening, location, on_three_hosts, outcome, upstream
 
 FOUR = "10.0.0.1:9222, 10.0.0.2:9222, 10.0.0.3:9222 and 10.0.0.4:9222"
 

@@ -9,7 +9,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Subject
 from symphony_doctor.testing import USER, changed, judge, log
 
-from .test_logs import event, logged
+from .log_events import event, logged
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from symphony_doctor.model.server import Route, RouteGreeting, Running
 from symphony_doctor.testing import changed, healthy, judge
 
 from .judging import found, only, silent
-from .test_routes import node_of, probed, routes_of, unlinked, with_routes
+from .links import node_of, probed, routes_of, unlinked, with_routes
 from .trees import Tree
 
 

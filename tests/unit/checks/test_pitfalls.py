@@ -12,6 +12,7 @@ from symphony_doctor.formats.nats.config import Pitfall, parse, pitfalls
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, judge
 
+from .configurations import with_pitfall
 from .judging import only, silent
 
 ACCEPTED = Path(__file__).parents[3] / "fixtures" / "nats-config" / "accepted"
@@ -103,16 +104,6 @@ def test_no_value_is_shown_but_numbers() -> None:
     text = "authorization { password: first-secret, password: second-secret }"
     (found,) = read(text)
     assert "secret" not in repr(found)
-
-
-def with_pitfall(cluster: Cluster, *names: str) -> Cluster:
-    pitfall = ConfigPitfall("write_deadline", "nats.config:4:14", "2m", "2,000,000 seconds", 'write "2m"')
-    for name in names:
-        node = cluster.node(name)
-        assert node is not None
-        config = replace(node.nats_config.get(), pitfalls=(pitfall,))
-        cluster = changed(cluster, name, nats_config=Seen(config, "nats.config"))
-    return cluster
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])

@@ -11,8 +11,8 @@ from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, judge, replace, without
 
+from .configurations import config_of, found, with_config
 from .judging import only, silent
-from .test_limits import config_of, found, with_config
 
 
 def stopped(nodes: int = 3) -> Cluster:

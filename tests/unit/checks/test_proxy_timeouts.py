@@ -9,7 +9,7 @@ from symphony_doctor.api import Cluster, Missing, Seen, Setting, Severity, State
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, judge
 
-from .test_load_balancers import HANDSHAKE, PROXIES, findings, on_one_host, outcome
+from .balancers import HANDSHAKE, PROXIES, findings, on_one_host, outcome
 
 NOT_ASKED = Missing(State.NOT_ASKED, "not asked")
 PAGE = (PROXIES / "nginx/healthy/page.conf").read_text()

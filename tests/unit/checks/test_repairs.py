@@ -7,10 +7,10 @@ import pytest
 from symphony_doctor.api import Cluster, Command, Preloaded, Seen, StreamState
 from symphony_doctor.testing import OPERATOR, SYSTEM, USER, changed, healthy, stream_state, token
 
+from .account_states import lacking
 from .judging import only, with_streams
-from .test_accounts import lacking
-from .test_ghosts import GHOST, with_peers
-from .test_streams import jobs, plus
+from .links import GHOST, with_peers
+from .stream_states import jobs, plus
 
 
 def absent_from_a_member(cluster: Cluster) -> Cluster:

@@ -9,8 +9,8 @@ from symphony_doctor.model.configuration import ResolverBlock
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import healthy, judge, replace
 
+from .configurations import config_of, with_config
 from .judging import only, silent
-from .test_limits import config_of, with_config
 
 
 def with_interval(cluster: Cluster, name: str, interval: float | None) -> Cluster:

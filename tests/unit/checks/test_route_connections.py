@@ -13,6 +13,7 @@ from symphony_doctor.sources.nats import monitoring
 from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy
 
 from .judging import found, only, silent, skipped, with_log
+from .links import serving
 
 HOUR = 3600.0
 
@@ -27,14 +28,6 @@ def routed(cluster: Cluster, name: str, remote: str, **fields: Any) -> Cluster:
 
 def between(cluster: Cluster, **fields: Any) -> Cluster:
     return routed(routed(cluster, "node1", "node2", **fields), "node2", "node1", **fields)
-
-
-def serving(cluster: Cluster, *names: str, **fields: Any) -> Cluster:
-    """Change VARZ of some nodes, or of all."""
-    for node in cluster.nodes:
-        if node.name in names or not names:
-            cluster = changed(cluster, node.name, server=Seen(replace(node.server.get(), **fields), "VARZ"))
-    return cluster
 
 
 def pooled(nodes: int = 3) -> Cluster:

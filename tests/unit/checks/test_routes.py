@@ -7,54 +7,17 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import Scope, assemble
-from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
+from symphony_doctor.model.cluster import Cluster, ConfiguredRoute
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.server import RouteGreeting, Running
-from symphony_doctor.sources.observation import NodeFiles, RouteProbe
 from symphony_doctor.testing import changed, healthy, judge
 
 from .judging import found, only, silent, skipped
-from .trees import Tree, observed
+from .links import node_of, probed, routes_of, unlinked, with_routes
+from .trees import Tree
 
 REFUSED = Missing.of(Reason.REFUSED, "node2:6222")
-
-
-def node_of(cluster: Cluster, name: str) -> Node:
-    node = cluster.node(name)
-    assert node is not None
-    return node
-
-
-def routes_of(cluster: Cluster, name: str) -> tuple[ConfiguredRoute, ...]:
-    evidence = node_of(cluster, name).configured_routes
-    assert isinstance(evidence, Seen)
-    return evidence.value
-
-
-def with_routes(cluster: Cluster, name: str, *routes: ConfiguredRoute) -> Cluster:
-    return changed(cluster, name, configured_routes=Seen(routes, "nats.config"))
-
-
-def unlinked(cluster: Cluster, one: str, two: str) -> Cluster:
-    """Take the connections between two servers away."""
-    for name, far in ((one, two), (two, one)):
-        evidence = node_of(cluster, name).routes
-        assert isinstance(evidence, Seen)
-        left = tuple(route for route in evidence.value if route.remote_name != far)
-        cluster = changed(cluster, name, routes=Seen(left, "ROUTEZ"))
-    return cluster
-
-
-def probed(tree: Tree, answering: dict[str, str], refused: tuple[str, ...] = ()) -> Cluster:
-    """Return the snapshot of a tree's files with what answers at some of the route addresses."""
-    probes: list[NodeFiles | RouteProbe] = [
-        RouteProbe(address, Seen(RouteGreeting(name, f"N{name}", "symphony-cluster"), address))
-        for address, name in answering.items()
-    ]
-    probes += [RouteProbe(address, Missing.of(Reason.REFUSED, address)) for address in refused]
-    return assemble([*observed(*map(tree.directory, tree.names)), *probes], 0.0, Scope(credentials=False))
 
 
 def test_rt001_absent_on_three_nodes() -> None:

@@ -15,7 +15,7 @@ from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import USER, healthy, stream_state
 
 from .judging import only
-from .test_streams import plus
+from .stream_states import plus
 
 OWN = ("symphony-doctor fix --select JS001",)
 BY_HAND = "nats kv edit jobs --replicas 3"

@@ -13,7 +13,7 @@ from symphony_doctor.model.finding import EvidenceEntry, Subject
 from symphony_doctor.testing import changed, healthy, replace, without
 
 from .judging import only, silent, skipped
-from .test_routes import node_of
+from .links import node_of
 from .trees import Tree
 
 

@@ -8,7 +8,7 @@ from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen
 from symphony_doctor.testing import USER, changed, healthy, stream_state
 
 from .judging import only
-from .test_streams import plus
+from .stream_states import plus
 
 
 def with_lost_holder(limit: int) -> Cluster:

@@ -2,38 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Disk, HeldStream, Seen, Severity, Store, StreamState, Subject, UpstreamState
+from symphony_doctor.api import Cluster, Seen, Severity, StreamState, Subject, UpstreamState
 from symphony_doctor.model.report import Status
-from symphony_doctor.testing import NOW, SYMPHONY, USER, changed, healthy, judge, rebuilt
+from symphony_doctor.testing import NOW, SYMPHONY, USER, changed, healthy, judge
 
 from .judging import causes, only, silent, without_account
+from .stream_states import BUCKET, GB, leader, with_disk, with_numbers, with_state
 
 MIRROR = "KV_symphony_roles"
-BUCKET = "KV_jobs"
-GB = 2**30
 MAX_FILE = Subject("setting", "jetstream.max_file of node2")
-
-
-def with_state(cluster: Cluster, name: str, change: Callable[[StreamState], StreamState]) -> Cluster:
-    """Change one stream in what every server says of it."""
-
-    def of(state: StreamState) -> StreamState:
-        return change(state) if state.config.name == name else state
-
-    nodes = []
-    for node in cluster.nodes:
-        jetstream = node.jetstream.get()
-        states = tuple(of(state) for state in jetstream.streams)
-        held = tuple(HeldStream(state.account, state.config, state) for state in states)
-        nodes.append(
-            replace(node, jetstream=Seen(replace(jetstream, streams=states), "JSZ"), streams=Seen(held, "JSZ"))
-        )
-    return rebuilt(cluster, nodes)
 
 
 def mirroring(cluster: Cluster, lag: int = 0, active: float = 0.1, error: str | None = None) -> Cluster:
@@ -142,25 +122,8 @@ def limited(
     return with_state(cluster, BUCKET, change)
 
 
-def leader(cluster: Cluster) -> str:
-    (stream,) = (each for each in cluster.streams if each.name == BUCKET)
-    assert stream.state is not None
-    return stream.state.leader
-
-
-def with_disk(cluster: Cluster, size: int, free: int, *, files: int = 0, free_files: int = 0) -> Cluster:
-    disk = Disk(size, free, files=files, free_files=free_files)
-    return changed(cluster, "node2", store=Seen(Store("/node2/storage/jetstream", (), disk), "/node2"))
-
-
 def with_inodes(files: int, free: int) -> Cluster:
     return with_disk(healthy(), 100 * GB, 50 * GB, files=files, free_files=free)
-
-
-def with_numbers(cluster: Cluster, **numbers: int) -> Cluster:
-    node = cluster.node("node2")
-    assert node is not None
-    return changed(cluster, "node2", jetstream=Seen(replace(node.jetstream.get(), **numbers), "JSZ"))
 
 
 def test_js009_absent() -> None:

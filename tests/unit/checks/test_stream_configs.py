@@ -19,8 +19,7 @@ from symphony_doctor.model.report import Status
 from symphony_doctor.testing import SYMPHONY, USER, changed, healthy, judge, rebuilt, replace, without
 
 from .judging import causes, silent, without_account
-from .test_stored import BUCKET, leader, with_state
-from .test_streams import seen_by_leader, without_directory
+from .stream_states import BUCKET, leader, seen_by_leader, with_state, without_directory
 
 
 def on_disk(cluster: Cluster, name: str, **settings: str) -> Cluster:

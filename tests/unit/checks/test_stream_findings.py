@@ -14,7 +14,7 @@ from symphony_doctor.model.server import Running
 from symphony_doctor.testing import NOW, SYMPHONY, USER, changed, healthy, judge, stream_state
 
 from .judging import causes, found, from_files, only, silent, skipped, with_streams, without_account
-from .test_streams import jobs, plus, seen_by_leader, without_directory
+from .stream_states import jobs, plus, seen_by_leader, without_directory
 
 THREE = ("node1", "node2", "node3")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.model.cluster import Cluster, HeldStream, Node
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.finding import EvidenceEntry, Subject
 from symphony_doctor.model.jetstream import Replica, StreamDirectory, StreamState
@@ -13,60 +13,8 @@ from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.server import Running
 from symphony_doctor.testing import NOW, SYMPHONY, USER, changed, healthy, judge, stream_state
 
-from .judging import found, from_files, jetstream_of, only, silent, skipped, with_streams
-
-
-def plus(cluster: Cluster, state: StreamState, *, directories: tuple[str, ...] | None = None) -> Cluster:
-    """Add a stream to the servers of its members, and its directory to them or to the nodes named."""
-    members = {state.leader, *(replica.name for replica in state.replicas)}
-    for node in cluster.nodes:
-        reported = jetstream_of(cluster, node.name)
-        if node.name in members:
-            streams = (*reported.streams, state)
-            held = tuple(HeldStream(each.account, each.config, each) for each in streams)
-            cluster = changed(
-                cluster, node.name, jetstream=Seen(replace(reported, streams=streams), "JSZ"), streams=Seen(held, "JSZ")
-            )
-        if state.config.is_file and node.name in (members if directories is None else directories):
-            cluster = with_directory(
-                cluster, node, StreamDirectory(state.account, state.config.name, state.config, None)
-            )
-    return cluster
-
-
-def with_directory(cluster: Cluster, node: Node, directory: StreamDirectory) -> Cluster:
-    evidence = node.stream_directories
-    assert isinstance(evidence, Seen)
-    return changed(cluster, node.name, stream_directories=Seen((*evidence.value, directory), evidence.where))
-
-
-def without_directory(cluster: Cluster, node: str, stream: str, account: str = SYMPHONY) -> Cluster:
-    there = cluster.node(node)
-    assert there is not None
-    evidence = there.stream_directories
-    assert isinstance(evidence, Seen)
-    left = tuple(each for each in evidence.value if (each.account, each.name) != (account, stream))
-    assert left != evidence.value
-    return changed(cluster, node, stream_directories=Seen(left, evidence.where))
-
-
-def seen_by_leader(cluster: Cluster, stream: str, name: str, **replica: object) -> Cluster:
-    """Change what a stream's leader says of one replica."""
-
-    def change(node: str, state: StreamState) -> StreamState:
-        if state.config.name != stream or state.leader != node:
-            return state
-        replicas = tuple(replace(each, **replica) if each.name == name else each for each in state.replicas)
-        return replace(state, replicas=replicas)
-
-    return with_streams(cluster, change)
-
-
-def jobs(cluster: Cluster) -> tuple[str, str]:
-    """Return the leader of KV_jobs and another member."""
-    stream = next(each for each in cluster.streams if each.name == "KV_jobs")
-    assert stream.state is not None
-    return stream.state.leader, stream.state.replicas[0].name
+from .judging import found, from_files, only, silent, skipped, with_streams
+from .stream_states import jobs, plus, seen_by_leader, with_directory, without_directory
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5])

@@ -13,8 +13,8 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.finding import Subject
 from symphony_doctor.testing import changed, healthy, judge, replace, without
 
+from .configurations import wizard
 from .judging import only, silent, skipped
-from .test_identity import wizard
 from .trees import Tree
 
 

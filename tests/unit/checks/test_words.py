@@ -8,11 +8,10 @@ from msgspec.structs import replace
 from symphony_doctor.api import Health, OperatorIdentity, Seen
 from symphony_doctor.testing import changed, healthy, judge, token
 
+from .configurations import with_limits, with_pitfall
 from .judging import causes, only
-from .test_limits import with_limits
-from .test_logs import event, logged
-from .test_pitfalls import with_pitfall
-from .test_stored import GB, with_disk, with_numbers
+from .log_events import event, logged
+from .stream_states import GB, with_disk, with_numbers
 
 
 @pytest.mark.parametrize(

@@ -12,23 +12,14 @@ from symphony_doctor.cli import main
 from symphony_doctor.join.configuration import read_config
 from symphony_doctor.join.nats_config import NodeNetwork, joining_config, without_tag
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
-from symphony_doctor.lab import layout
 from symphony_doctor.lab.identity import Identity, create_identity
-from symphony_doctor.lab.layout import NodeAddress
+
+from .join_nodes import write
 
 
 @pytest.fixture(scope="module")
 def identity() -> Identity:
     return create_identity()
-
-
-def write(folder: Path, name: str, ports: int, identity: Identity, *, more: str = "") -> Path:
-    """Write a single instance with its ports in a row, and return its directory."""
-    address = NodeAddress(name, ports, ports + 1, 0, ports + 2)
-    layout.write_node(folder / name, address, (address,), identity)
-    config = folder / name / "nats.config"
-    config.write_text(config.read_text() + more)
-    return folder / name
 
 
 def join(folder: Path, *arguments: object) -> int:

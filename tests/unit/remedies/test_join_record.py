@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -14,33 +13,21 @@ import pytest
 from msgspec.structs import replace
 from nats.aio.client import Client
 
-from symphony_doctor.join.configuration import PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, restart_losses
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
 from symphony_doctor.join.replicas import recorded, vanished
 from symphony_doctor.join.site import JoinFailed, Site
-from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.remedies.account_logins import AccountLogins
 from symphony_doctor.remedies.jetstream_requests import ServerState, StreamRecord
-from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.workflows import join as workflow
 
-from .test_join_files import write
+from .join_nodes import planned_nodes
 
 _OLD = ServerState("node1", "ID", "2.12.8", "", (), 0, is_clustered=False)
 _IN_MEMORY = StreamRecord("A", "TASKS", {"name": "TASKS", "storage": "memory", "num_replicas": 1}, 10, 1, 10)
 _ON_DISK = replace(_IN_MEMORY, account="B", config={**_IN_MEMORY.config, "storage": "file"})
-
-
-def planned_nodes(folder: Path) -> tuple[PlannedNode, ...]:
-    """Return a single instance and two nodes that do not exist yet."""
-    write(folder, "node1", 21000, create_identity())
-    names = ("node1", "node2", "node3")
-    shells = [NodeShell(each, NodeDirectory(folder / each), dict(os.environ), "true") for each in names]
-    return plan_nodes(asyncio.run(read_nodes(shells, {})))
 
 
 class Joining:

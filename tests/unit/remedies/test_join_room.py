@@ -12,7 +12,7 @@ from symphony_doctor.model.identity import Tier
 from symphony_doctor.remedies.jetstream_requests import ServerState, StreamRecord
 from symphony_doctor.safety.preflight import AccountRoom, Room
 
-from .test_join_record import planned_nodes
+from .join_nodes import planned_nodes
 
 MB = 2**20
 

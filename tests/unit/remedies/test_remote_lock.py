@@ -14,27 +14,16 @@ import pytest
 
 from symphony_doctor.errors import LockedError, UsageError
 from symphony_doctor.remedies.lock import NAME, locked
-from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.remedies.remote_lock import locked_remotely
-from symphony_doctor.sources.node.directory import NodeDirectory
+
+from .lock_holder import hold, shell
 
 _HOLDER = """
 import asyncio, sys
 from pathlib import Path
-from tests.unit.remedies.test_remote_lock import hold
+from tests.unit.remedies.lock_holder import hold
 asyncio.run(hold(Path(sys.argv[1]), lambda: (print("held", flush=True), sys.stdin.read())))
 """
-
-
-def shell(folder: Path) -> NodeShell:
-    # the same script runs by ssh and in containers
-    return NodeShell("node1", NodeDirectory(folder), os.environ, "")
-
-
-async def hold(folder: Path, then: object = None) -> None:
-    async with locked_remotely([shell(folder)]):
-        if callable(then):
-            then()
 
 
 def test_a_second_doctor_is_refused_and_told_who_holds_it(tmp_path: Path) -> None:

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Missing, Seen, State
-from symphony_doctor.model.finding import EvidenceEntry, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity
 from symphony_doctor.model.overview import Copy, CopyState, Placement
-from symphony_doctor.model.report import NodeCoverage, Report
+from symphony_doctor.model.report import Report
 from symphony_doctor.model.server import Running
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports._summary import verdict
@@ -22,11 +22,11 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.testing import changed, healthy
 
 from . import builder, page, scenes
+from .hostile_report import EVIL, evil
 from .page import has
 from .strategies import reports
 
 CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff\u202a-\u202e]")
-EVIL = "<script>alert(1)</script>\"'><img src=x onerror=alert(1)>&amp;{{ 7*7 }} javascript:alert(1)"
 EVERY = [
     scenes.healthy(),
     scenes.skipped(),
@@ -38,21 +38,6 @@ EVERY = [
     page.of(healthy(1)),
     page.of(changed(healthy(5), "node2", running=Seen(Running(up=False, how="refuses connections"), "node2:4222"))),
 ]
-
-
-def evil() -> Report:
-    """Give a report in which everything that is from elsewhere is markup."""
-    subject = Subject("stream", EVIL, EVIL)
-    remedy = Remedy(EVIL, (EVIL, f"# {EVIL}"), Risk.DESTRUCTIVE)
-    entry = EvidenceEntry(EVIL, EVIL, EVIL, EVIL)
-    root = builder.found(
-        "XX001", EVIL, EVIL, subject=subject, nodes=(EVIL,), detail=EVIL, evidence=(entry,) * 9, remedies=(remedy,)
-    )
-    more = builder.found("XX002", EVIL, EVIL, subject=subject, nodes=(EVIL,), evidence=(entry,), cause=root)
-    found = builder.report(
-        root, more, nodes=(NodeCoverage(EVIL, ("files", EVIL), (EVIL,)),), problems=(EVIL,), name=EVIL
-    )
-    return page.with_overview(found, page.overview(page.placement(EVIL), names=(EVIL, "node2", "node3")))
 
 
 @pytest.mark.parametrize("report", EVERY)

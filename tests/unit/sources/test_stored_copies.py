@@ -26,7 +26,7 @@ from symphony_doctor.sources.request import Request, Verification
 from tests.measure.damage.stores import flipped
 
 from .blocks import ERASED, LONG_AGO, TOMBSTONE, Record, block, index, messages
-from .test_attendance import Listener
+from .listener import Listener
 
 NAME = "KV_symphony_roles"
 ALL = Verification()
