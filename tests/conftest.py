@@ -21,8 +21,8 @@ from symphony_doctor.lab.ports import RANGE_VARIABLE
 # an assertion in a helper shows its values too: the run that failed may be one that nobody can repeat
 pytest.register_assert_rewrite("tests.hosts", "tests.measure", "tests.support", "tests.untidy")
 
-from tests.support.guard import network_guard  # noqa: E402
 from tests.support.how_to import Documented  # noqa: E402
+from tests.support.startup import network_guard  # noqa: E402
 
 network_guard.install()
 _GUARD = str(Path(network_guard.__file__).parent)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.cli import main
-from tests.unit.tools import tool
+from tests.support.tools import tool
 
 TREE = Path(__file__).parents[2]
 

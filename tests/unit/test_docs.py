@@ -13,8 +13,7 @@ from symphony_doctor.api import Check
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.reports.check_list import explain_check
-
-from .tools import ROOT, tool
+from tests.support.tools import ROOT, tool
 
 
 @cache

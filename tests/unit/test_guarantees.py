@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from .tools import ROOT
+from tests.support.tools import ROOT
 
 NAMED = re.findall(
     r"^\| .+ \| `(tests/[^`]+)` \|$", (ROOT / "docs" / "development" / "guarantees.md").read_text("utf-8"), re.MULTILINE

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from .tools import ROOT, tool
+from tests.support.tools import ROOT, tool
 
 RUN, BUILD = (
     dict(re.findall(r"^\| (?!package \|)([a-z0-9-]+) \| (.+) \|$", part, re.MULTILINE))

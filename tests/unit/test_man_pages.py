@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.cli.main import COMMANDS
-
-from .tools import ROOT, tool
+from tests.support.tools import ROOT, tool
 
 REQUESTS = {"TH", "SH", "SS", "TP", "PP", "B", "BR", "nf", "fi"}
 NAMES = ["symphony-doctor", *(f"symphony-doctor-{name}" for name in COMMANDS)]

@@ -12,8 +12,7 @@ from click.testing import CliRunner, Result
 from symphony_doctor.cli.main import cli
 from symphony_doctor.reports.areas import AREAS
 from symphony_doctor.testing import checks_in
-
-from .tools import ROOT
+from tests.support.tools import ROOT
 
 PROOFS = ("fault", "absent", "near_miss")
 

@@ -7,8 +7,7 @@ from functools import cache
 from symphony_doctor.api import Check
 from symphony_doctor.engine.load import load
 from symphony_doctor.engine.providers import installed_providers
-
-from .tools import ROOT, tool
+from tests.support.tools import ROOT, tool
 
 
 @cache
