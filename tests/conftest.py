@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import logging
 import os
 import re
 import signal
@@ -15,18 +14,21 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from symphony_doctor.lab.attempts import ATTEMPTS
-from symphony_doctor.lab.ports import RANGE_VARIABLE
-
 # an assertion in a helper shows its values too: the run that failed may be one that nobody can repeat
-pytest.register_assert_rewrite("tests.hosts", "tests.measure", "tests.support", "tests.untidy")
+pytest.register_assert_rewrite("tests.hosts", "tests.measure", "tests.plugins", "tests.support", "tests.untidy")
 
-from tests.support.how_to import Documented  # noqa: E402
-from tests.support.startup import network_guard  # noqa: E402
+from tests.support.startup import evidence_tap, network_guard  # noqa: E402
 
+evidence_tap.install()
 network_guard.install()
-_GUARD = str(Path(network_guard.__file__).parent)
-os.environ["PYTHONPATH"] = os.pathsep.join(dict.fromkeys((_GUARD, *filter(None, [os.environ.get("PYTHONPATH")]))))
+
+from symphony_doctor.lab.ports import RANGE_VARIABLE  # noqa: E402 - after the tap
+from tests.support.how_to import Documented  # noqa: E402
+
+pytest_plugins = [f"tests.plugins.{name}" for name in ("live", "failures", "recording", "summary")]
+
+_STARTUP = str(Path(network_guard.__file__).parent)
+os.environ["PYTHONPATH"] = os.pathsep.join(dict.fromkeys((_STARTUP, *filter(None, [os.environ.get("PYTHONPATH")]))))
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # started in the background of a shell: every program of the tests would ignore Ctrl-C, too
@@ -48,37 +50,6 @@ settings.register_profile(
     "many", settings.get_profile("repeatable"), derandomize=False, max_examples=5000, print_blob=True
 )
 settings.load_profile("repeatable")
-
-
-class _Attempts(logging.Handler):
-    """Keeps why labs were made again, until the report of the test takes it."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.reasons: list[str] = []
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self.reasons.append(record.getMessage()[:300])
-
-
-_MADE_AGAIN = _Attempts()
-ATTEMPTS.setLevel(logging.INFO)
-ATTEMPTS.addHandler(_MADE_AGAIN)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Put the labs that were made again into the report, which a worker sends to the main process."""
-    report = yield
-    report.labs_made_again, _MADE_AGAIN.reasons = _MADE_AGAIN.reasons, []
-    return report
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Name each lab that was made again. Nothing else is ever tried twice."""
-    for report in [each for reports in terminalreporter.stats.values() for each in reports]:
-        for reason in getattr(report, "labs_made_again", ()):
-            terminalreporter.write_line(f"{report.nodeid}: {reason}")
 
 
 @pytest.fixture

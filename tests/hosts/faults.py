@@ -7,6 +7,7 @@ import contextlib
 import os
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import nats.errors
@@ -16,11 +17,11 @@ from symphony_doctor.lab.attempts import tell_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.faults.routes import wait_until_cut
-from tests.support.expected import EXPECTED, Expected
+from tests.support.expected import EXPECTED, LAB_FAULTS, Expected
 from tests.support.namespaces import OPERATOR
 from tests.support.program import Done
 
-from .lab import HostLab, lab_of_hosts
+from .lab import HostLab, lab_of_hosts, roots
 from .machine import SERVICE_USER
 
 PAGE = Path(__file__).parents[2] / "docs" / "access.md"
@@ -31,7 +32,7 @@ ON_ONE_HOST = {"port-clash", "store-shared"}
 """Faults that need two nodes on one host."""
 
 FAULTS = {name: each for name, each in EXPECTED.items() if name not in ON_ONE_HOST} | {
-    "cluster-info": Expected("EX001", "warning", lambda _: None),
+    "cluster-info": LAB_FAULTS["cluster-info"],
     "dead-host": Expected("QU002", "error", lambda _: "quorum"),
 }
 
@@ -119,14 +120,49 @@ def diagnose(lab: HostLab, made: MadeFault, access: str, place: str) -> Done:
     names = [node.name for node in lab.nodes]
     other = next((name for name in names if name not in made.nodes), names[0])
     own = next((name for name in made.nodes if name in names), other)
-    options = [*FAULTS[made.fault].options, *(["--ssh"] * (place == SSH)), *(["--no-seeds"] * (access == "meta log"))]
+    options = [*FAULTS[made.fault].options] if made.fault in FAULTS else []
+    options += [*(["--ssh"] * (place == SSH)), *(["--no-seeds"] * (access == "meta log"))]
     if made.fault == "route-password":
         # the refused servers reconnect without a pause, and a busy machine then needs long for their journal
         options += ["--timeout", "30s"]
     return lab[own if place == FAULTY else other].doctor(f"run --json {' '.join(options)}")
 
 
+@cache
 def documented() -> dict[str, tuple[str, ...]]:
     """Return the table of the documentation: by fault, from where each kind of access finds it."""
     rows = re.findall(r"^\| `([a-z0-9-]+)` \| [A-Z]{2}\d{3} \|(.*)\|$", PAGE.read_text(), re.MULTILINE)
     return {fault: tuple(cell.strip() for cell in cells.split("|")) for fault, cells in rows}
+
+
+def _places(fault: str) -> dict[str, str]:
+    return dict(zip(ACCESS, documented()[fault], strict=True))
+
+
+def bundle_name(access: str, place: str) -> str:
+    return "-".join(re.findall(r"\w+", f"{access} {place}".lower()))
+
+
+def views(fault: str) -> dict[str, tuple[str, str]]:
+    """Return the access and the place of each run that proves a row of the table, by the name of its bundle."""
+    places = _places(fault)
+    weak, strong = ACCESS[:2], ACCESS[2:]
+    runs = {(access, place) for access, place in places.items() if place != NEVER}
+    runs |= {(each, ANY) for each in weak} | {(each, SSH) for each in strong}
+    # "any node" includes the node with the fault, whose evidence differs most
+    runs |= {(each, FAULTY) for each in weak if places[each] == ANY}
+    return {bundle_name(*each): each for each in sorted(runs)}
+
+
+def assert_as_documented(fault: str, size: int, access: str, place: str, done: Done) -> None:
+    """Assert that a fault is found as the table has it, and that nothing false is reported."""
+    places, report = _places(fault), done.report
+    codes = {FAULTS[fault].code, SAME.get(fault, FAULTS[fault].code)}
+    found = {code for code, _ in roots(done)}
+    assert found <= codes | SYMPTOMS.get(fault, set()), (access, place, done.out)
+    if places[access] in {place, ANY} or (place == SSH and places[access] != NEVER):
+        assert found & codes, (access, place, done.out)
+    is_alone = fault == "wizard-showing" and place not in {ANY, SSH}
+    assert len(report["cluster"]["nodes"]) == (1 if is_alone else size)
+    remedies = [each["remedies"] for each in report["findings"]]
+    assert (report["summary"]["crashed"], "nats-server" in str(remedies)) == (0, False)

@@ -126,7 +126,15 @@ class HostLab(Lab):
             ended.set()
             thread.join()
 
+    def save_journals(self) -> None:
+        """Copy the log of each server out of its host, for a test that fails."""
+        for name, machine in self.machines.items():
+            with (self.root / f"{name}-journal.log").open("w") as file:
+                command = machine.command("journalctl", "--unit=symphony", "--output=cat", "--lines=20000")
+                subprocess.run(command, stdout=file, stderr=file, check=False)
+
     async def stop(self) -> None:
+        self.save_journals()
         self._booted.close()
         self.machines.clear()
         await super().stop()

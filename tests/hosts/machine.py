@@ -16,6 +16,7 @@ from pathlib import Path
 import symphony_doctor
 from tests.support.program import PROGRAM, Done, assert_clean
 from tests.support.sshd import SSHD
+from tests.support.startup import evidence_tap
 
 PROGRAMS = ("systemd-nspawn", "journalctl", "nsenter", "ip", "ssh", "sudo", "pkill", "script")
 SERVICE_USER = 990
@@ -24,6 +25,7 @@ HOME = "/var/operator"
 
 _CGROUPS = Path("/sys/fs/cgroup")
 _BOOTS_WITHIN = 60.0
+_INHERITED = ("PYTHONPATH", "GOMAXPROCS", evidence_tap.VARIABLE)
 
 _FILES = {
     "etc/machine-id": "",
@@ -61,7 +63,7 @@ class Machine:
 
     def command(self, *words: str) -> list[str]:
         """Return the command that runs a program as root there, with nothing of this environment."""
-        kept = [f"{name}={os.environ[name]}" for name in ("PYTHONPATH", "GOMAXPROCS") if name in os.environ]
+        kept = [f"{name}={os.environ[name]}" for name in _INHERITED if name in os.environ]
         own = (f"HOME={HOME}", "PATH=/usr/local/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8", *kept)
         enter = ("nsenter", f"--target={self.init}", "--mount", "--uts", "--net", "--pid", "--ipc", "--root")
         return [*enter, "env", "-i", f"--chdir={HOME}", *own, *words]
@@ -125,6 +127,9 @@ def booted(
         (root / "usr/local/bin/symphony-doctor").unlink(missing_ok=True)
         (root / "usr/local/bin/symphony-doctor").symlink_to(PROGRAM)
         own = {Path(sys.prefix), Path(sys.base_prefix), Path(symphony_doctor.__file__).parents[1], PROGRAM.parent}
+        if evidence := os.environ.get(evidence_tap.VARIABLE):
+            own.add(Path(evidence_tap.__file__).parent)
+            binds = {**binds, Path(evidence): evidence}
         command = (
             "systemd-nspawn", "--quiet", "--boot", "--register=no", "--keep-unit", f"--directory={root}",
             f"--machine={namespace}", f"--hostname={name}", f"--network-namespace-path=/run/netns/{namespace}",

@@ -1,43 +1,41 @@
-"""Every fault of the lab on hosts: it is found as docs/access.md has it, and with any access nothing false is said."""
+"""Every fault of the lab on hosts. tests/recorded judges the same evidence without them."""
 
 from __future__ import annotations
 
+import asyncio
+from itertools import product
 from pathlib import Path
 
 import pytest
 
-from .faults import ACCESS, ANY, FAULTS, FAULTY, NEVER, SAME, SSH, SYMPTOMS, broken, diagnose, documented
-from .lab import roots
+from symphony_doctor.lab.faults.common import MadeFault
+from symphony_doctor.lab.helpers import start_service
+from tests.plugins.recording import Recorder
 
-USUAL = ("Symphony seed", "system account")
+from .faults import ACCESS, ANY, FAULTS, SSH, assert_as_documented, broken, bundle_name, diagnose, views
+from .lab import lab_of_hosts, roots
 
-
-def test_the_table_has_every_fault_and_the_best_access_finds_each() -> None:
-    table = documented()
-    assert table.keys() == FAULTS.keys()
-    assert NEVER not in {cells[-1] for cells in table.values()}
+pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.cluster
-@pytest.mark.parametrize(
-    "kinds", [USUAL, pytest.param(("meta log", "monitoring port"), marks=pytest.mark.thorough)], ids=["seeds", "others"]
-)
 @pytest.mark.parametrize("fault", FAULTS)
-def test_fault(fault: str, kinds: tuple[str, ...], tmp_path: Path) -> None:
-    places = dict(zip(ACCESS, documented()[fault], strict=True))
-    codes = {FAULTS[fault].code, SAME.get(fault, FAULTS[fault].code)}
-    runs = {(kinds[0], ANY), (kinds[1], SSH), *((each, places[each]) for each in kinds if places[each] != NEVER)}
-    if places[kinds[0]] == ANY:
-        # that includes the node with the fault, whose evidence differs most
-        runs.add((kinds[0], FAULTY))
+def test_fault(fault: str, recorder: Recorder, tmp_path: Path) -> None:
+    results = {}
     with broken(fault, tmp_path) as (lab, made):
-        for access, place in sorted(runs):
-            done = diagnose(lab, made, access, place)
-            found = {code for code, _ in roots(done)}
-            assert found <= codes | SYMPTOMS.get(fault, set()), (access, place, done.out)
-            if places[access] in {place, ANY} or (place == SSH and places[access] != NEVER):
-                assert found & codes, (access, place, done.out)
-            is_alone = fault == "wizard-showing" and place not in {ANY, SSH}
-            assert len(done.report["cluster"]["nodes"]) == (1 if is_alone else len(lab.nodes))
-            remedies = [each["remedies"] for each in done.report["findings"]]
-            assert (done.report["summary"]["crashed"], "nats-server" in str(remedies)) == (0, False)
+        for name, view in views(fault).items():
+            results[view] = diagnose(lab, made, *view)
+            recorder.keep(name)
+        size = len(lab.nodes)
+    recorder.save(f"hosts/{fault}", made=made, size=size)
+    for view, done in results.items():
+        assert_as_documented(fault, size, *view, done)
+
+
+def test_no_fault(recorder: Recorder, tmp_path: Path) -> None:
+    with lab_of_hosts(tmp_path, monitoring=True) as lab:
+        asyncio.run(start_service(lab))
+        for view in product(ACCESS, (ANY, SSH)):
+            done = diagnose(lab, MadeFault("none", ""), *view)
+            assert (done.status, roots(done)) == (0, []), (view, done.out)
+            recorder.keep(bundle_name(*view))
+    recorder.save("healthy/hosts", size=3)

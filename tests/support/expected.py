@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from symphony_doctor.api import peer_id
-from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import MadeFault
-from tests.support.diagnosing import MODES
+from tests.support.diagnosing import MODES, roots
 
 FILES = ("both", "files")
 
@@ -26,14 +26,14 @@ class Expected:
     modes: tuple[str, ...] = MODES
     nodes: Callable[[MadeFault], tuple[str, ...]] = lambda broken: broken.nodes
     options: tuple[str, ...] = ()
-    nodes_by_nats: Callable[[Lab], tuple[str, ...]] | None = None
+    nodes_by_nats: Callable[[Sequence[str]], tuple[str, ...]] | None = None
     tls: bool = False
     size: int = 3
 
 
-def both_called_node1(lab: Lab) -> tuple[str, ...]:
+def both_called_node1(urls: Sequence[str]) -> tuple[str, ...]:
     """Without files, the second server of one name is told from the first by its address."""
-    later = max(node.client_url.removeprefix("nats://") for node in lab.nodes[:2])
+    later = max(url.removeprefix("nats://") for url in urls[:2])
     return ("node1", f"node1 at {later}")
 
 
@@ -111,3 +111,33 @@ EXPECTED = {
     "store-shared": Expected("JS014", "critical", lambda _: "jetstream.store_dir", FILES),
     "ui-degraded": Expected("UI001", "error", lambda broken: broken.nodes[0], ("both",)),
 }
+
+LAB_FAULTS = EXPECTED | {
+    "resolver-interval": Expected("CF005", "info", lambda _: None, FILES),
+    "extra-replicas": Expected("JS011", "info", lambda _: None, size=4),
+    "cluster-info": Expected("EX001", "warning", lambda _: None, ("both",)),
+}
+"""With the faults that are only worth knowing, or need a user of the Symphony account."""
+
+
+def assert_diagnosed(
+    expected: Expected, made: MadeFault, urls: Sequence[str], mode: str, status: int, report: dict[str, Any]
+) -> None:
+    """Assert exactly the expected root finding, and nothing else above info. ``urls`` are those of the nodes."""
+    assert report["summary"]["crashed"] == 0
+    if mode not in expected.modes:
+        # without the evidence, the check must not pass
+        status_of = {check["code"]: check["status"] for check in report["checks"]}
+        assert status_of[expected.code] == "skipped", mode
+        return
+    findings = report["findings"]
+    by_nats = expected.nodes_by_nats if mode == "nats" else None
+    nodes = tuple(sorted(by_nats(urls) if by_nats is not None else expected.nodes(made)))
+    subject = expected.subject(made)
+    found = roots(report) if subject is not None else [(*each[:3], None) for each in roots(report)]
+    if expected.severity == "info":
+        assert [each[0] for each in found] == ([] if expected.size % 2 else ["QU003"]), mode
+        found = [(each["code"], "info", tuple(each["nodes"]), None) for each in findings if each["severity"] == "info"]
+    assert found == [(expected.code, expected.severity, nodes, subject)], f"{mode}: {roots(report)}"
+    assert status == (1 if {each["severity"] for each in findings} & {"error", "critical"} else 0)
+    assert {each["cause"] for each in findings} <= {None, *(each["id"] for each in findings)}

@@ -181,7 +181,10 @@ def _warm() -> Path:
     folder = Path(tempfile.mkdtemp(prefix="doctor-"))
     place = folder / "socket"
     process = subprocess.Popen(
-        [sys.executable, "-I", Path(__file__).with_name("warm.py"), place],
+        [sys.executable, "-P", Path(__file__).with_name("warm.py"), place],
+        # of Python's variables, only that for the guard and the tap: the first test may have set others
+        env={name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+        | {"PYTHONPATH": str(Path(__file__).with_name("startup"))},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     )

@@ -11,6 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
+from tests.plugins.recording import Recorder
 from tests.support.diagnosing import MODES, Doctor, StartBroken
 from tests.support.program import PROGRAM, doctor
 
@@ -21,7 +22,7 @@ SIZES = (1, 3, pytest.param(5, marks=pytest.mark.thorough))
 
 
 @pytest.mark.parametrize("nodes", SIZES)
-def test_ten_runs_in_a_row(nodes: int, start: Callable[..., Lab]) -> None:
+def test_ten_runs_in_a_row(nodes: int, start: Callable[..., Lab], recorder: Recorder) -> None:
     """Ten runs in each mode over a cluster that is left alone: the same all clear every time."""
     lab = start(nodes=nodes)
     for mode in MODES:
@@ -35,6 +36,8 @@ def test_ten_runs_in_a_row(nodes: int, start: Callable[..., Lab]) -> None:
             skipped.add(tuple(each["code"] for each in report["checks"] if each["status"] == "skipped"))
             assert not any(each["unproven"] for each in report["checks"])
         assert len(skipped) == 1, "what can be decided differs from run to run"
+        recorder.keep(mode)
+    recorder.save(f"healthy/lab-{nodes}", size=nodes)
 
 
 @pytest.mark.parametrize("nodes", SIZES)

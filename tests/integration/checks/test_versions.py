@@ -12,6 +12,7 @@ import pytest
 
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
+from tests.plugins.recording import Recorder
 from tests.support.diagnosing import Doctor, above_info, roots
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 
@@ -23,15 +24,12 @@ pytestmark = pytest.mark.cluster
 
 CLUSTERS = tuple(itertools.product((OLDEST, MIDDLE, NEWEST), (1, 3, 4, 5), (False, True)))
 """Version, number of nodes, and whether routes and clients have TLS."""
-USUAL = {(OLDEST, 3, False), (OLDEST, 5, True), (MIDDLE, 4, True), (NEWEST, 1, False), (NEWEST, 3, True)}
-"""Each version, size and way at least once."""
 
 
-@pytest.mark.parametrize(
-    ("version", "nodes", "tls"),
-    [pytest.param(*each, marks=() if each in USUAL else pytest.mark.thorough) for each in CLUSTERS],
-)
-def test_healthy_clusters_of_every_version(version: str, nodes: int, *, tls: bool, start: Callable[..., Lab]) -> None:
+@pytest.mark.parametrize(("version", "nodes", "tls"), CLUSTERS)
+def test_healthy_clusters_of_every_version(
+    version: str, nodes: int, *, tls: bool, start: Callable[..., Lab], recorder: Recorder
+) -> None:
     """Nothing above info but what an even number of nodes explains."""
     lab = _started(start, nodes, server_of(version), tls=tls)
     deadline = time.monotonic() + 60
@@ -44,6 +42,8 @@ def test_healthy_clusters_of_every_version(version: str, nodes: int, *, tls: boo
         if status != UNPROVEN or time.monotonic() > deadline:
             break
     assert (status, undecided) == (0, [])
+    recorder.keep("both")
+    recorder.save(f"healthy/{version}-{nodes}{'-tls' * tls}", size=nodes)
 
 
 def test_sv001_fault_two_versions_in_one_cluster(start: Callable[..., Lab]) -> None:

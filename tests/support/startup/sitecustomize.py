@@ -2,8 +2,11 @@
 
 import os
 
+import evidence_tap
 import network_guard
 
-# a host that a test has booted gets the PYTHONPATH alone, and has its own network
+evidence_tap.install()
+
+# a host that a test has booted does not get the variable, and has its own network
 if network_guard.VARIABLE in os.environ:
     network_guard.install()
