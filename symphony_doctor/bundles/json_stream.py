@@ -45,6 +45,8 @@ class JsonStream:
         self._limits = limits or {}
         self._counts = Counter[str]()
         self._longest = Counter[str]()
+        self._unindexed: dict[str, list[tuple[object, ...]]] = {}
+        self._index: dict[object, object] = {}
         self.same: dict[Any, Any] = {}
         """values that come again and again: each is kept once"""
 
@@ -103,9 +105,18 @@ class JsonStream:
         items.append(item)
         kind = type(item).__name__
         most = self._limits.get(kind)
-        # as long as one before it, it may turn out to be the same
-        if most is not None and self._counts[kind] + len(items) > most and len(items) > self._longest[kind]:
+        if most is None or self._counts[kind] + len(items) <= most:
+            return
+        # Beyond the limit, the list can only repeat an earlier one. It shares those items, so it takes no more memory
+        if len(items) > self._longest[kind] or (earlier := self._earlier(kind, item)) is None:
             raise _too_many(kind, most)
+        items[-1] = earlier
+
+    def _earlier(self, kind: str, item: object) -> object | None:
+        """Return the equal item of an earlier list. Few documents reach a limit, so the index is built on demand."""
+        for each in self._unindexed.pop(kind, ()):
+            self._index.update(zip(each, each, strict=True))
+        return self._index.get(item)
 
     def once(self, items: list[Any]) -> tuple[Any, ...]:
         """Return a list as a tuple; where nodes have the same, they share it."""
@@ -116,6 +127,7 @@ class JsonStream:
         if known is made:
             for kind, count in Counter(type(item).__name__ for item in made).items():
                 self._counts[kind] += count
+                self._unindexed.setdefault(kind, []).append(made)
                 self._longest[kind] = max(self._longest[kind], count)
                 if self._counts[kind] > self._limits.get(kind, self._counts[kind]):
                     raise _too_many(kind, self._limits[kind])

@@ -16,6 +16,7 @@ from symphony_doctor.model.jetstream import StreamConfig, StreamDirectory
 
 Directories = tuple[StreamDirectory, ...]
 _ORDER = attrgetter("account", "name")
+_NAME = attrgetter("name")
 
 
 def encode_streams(
@@ -62,7 +63,9 @@ def read_streams(stream: JsonStream, plainly: Callable[[JsonStream], Any], confi
                         raise TypeError("no name, or not in order")
                     last = name
                     stream.add(found, StreamDirectory(account, name, replace(shared, name=name), None))
-    found.sort(key=_ORDER)
+    # two stable sorts need no tuple for each stream
+    found.sort(key=_NAME)
+    found.sort(key=attrgetter("account"))
     return stream.once(found)
 
 
@@ -82,7 +85,6 @@ def _groups(stream: JsonStream, part: str, shared: str, own: str, decode: Callab
 
 
 Accounts = tuple[AccountFile, ...]
-_NAME = attrgetter("name")
 _OWN: Mapping[str, tuple[type, ...]] = {
     "size": (int,), "name": (str,), "issued_at": (int, type(None)), "token_id": (str,), "digest": (str,),
 }  # fmt: skip

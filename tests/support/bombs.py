@@ -72,6 +72,14 @@ def _short_names(document: Json) -> None:
 
 
 @_bomb
+def _nearly_equal_names(document: Json) -> None:
+    """Two nodes with as many streams as the file may have. Only the last name shows that they share no list."""
+    for node, found in enumerate(list(of(document, "NodeFiles", "stream_directories"))[:2]):
+        streams = found["alike"][0]["streams"]
+        streams[next(iter(streams))] = [*(f"0{number:06}" for number in range(210_000)), f"last{node}"]
+
+
+@_bomb
 def _short_accounts(document: Json) -> None:
     for node, found in enumerate(of(document, "NodeFiles", "account_files")):
         found["alike"][0]["files"] = {f"A{node}{number}": [1, "", 1, "", ""] for number in range(100_000)}

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 
 import pytest
 
-from symphony_doctor.bundles.json_stream import JsonStream
+from symphony_doctor.bundles.json_stream import JsonStream, PieceError
 
 
 @pytest.mark.parametrize("value", ["0.25", "-12.5", "1e-05", "2.5E+20", "1e5", "1234", "true", "null", r'"ä\u00e4"'])
@@ -17,3 +18,26 @@ def test_a_value_that_the_end_of_a_block_cuts(value: str) -> None:
         stream = JsonStream(lambda _, blocks=blocks: next(blocks))
         assert {name: stream.value() for name in stream.fields()} == json.loads(document), at
         stream.end()
+
+
+def read_list(stream: JsonStream, items: Iterable[str]) -> tuple[str, ...]:
+    found: list[str] = []
+    for each in items:
+        stream.add(found, each)
+    return stream.once(found)
+
+
+def test_equal_lists_count_once_in_any_order_of_their_items() -> None:
+    stream = JsonStream(lambda _: b"", limits={"str": 5})
+    first, found = read_list(stream, "abcd"), []
+    for each in "dcba":
+        stream.add(found, each)
+    assert stream.once(sorted(found)) is first
+
+
+def test_another_list_is_refused_at_its_first_item_beyond_the_limit() -> None:
+    stream, other = JsonStream(lambda _: b"", limits={"str": 5}), iter("wxyz")
+    read_list(stream, "abcd")
+    with pytest.raises(PieceError, match="more than 5 of str"):
+        read_list(stream, other)
+    assert list(other) == ["y", "z"]
