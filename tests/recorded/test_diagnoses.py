@@ -1,0 +1,50 @@
+"""The doctor on recorded evidence of real clusters, judged by the same rules as the live tests."""
+
+from __future__ import annotations
+
+import pytest
+
+from symphony_doctor.lab.faults import FAULTS
+from tests.hosts import faults as on_hosts
+from tests.support.diagnosing import MODES, above_info
+from tests.support.expected import LAB_FAULTS, assert_diagnosed
+from tests.support.recorded_proofs import verdict
+from tests.support.recordings import Recording, recording, recordings
+
+
+def bundles(group: str) -> list[tuple[Recording, str]]:
+    return [(each, name) for each in recordings(group) for name in each.record["bundles"]]
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("fault", FAULTS)
+def test_fault(fault: str, mode: str) -> None:
+    recorded = recording(f"lab/{fault}")
+    done = recorded.diagnose(mode)
+    assert_diagnosed(LAB_FAULTS[fault], recorded.made, recorded.record["urls"], mode, done.status, done.report)
+
+
+def test_the_table_has_every_fault_and_the_best_access_finds_each() -> None:
+    table = on_hosts.documented()
+    assert table.keys() == on_hosts.FAULTS.keys()
+    assert on_hosts.NEVER not in {cells[-1] for cells in table.values()}
+
+
+@pytest.mark.parametrize(
+    ("fault", "view"), [(fault, view) for fault in on_hosts.documented() for view in on_hosts.views(fault)]
+)
+def test_fault_on_hosts(fault: str, view: str) -> None:
+    recorded = recording(f"hosts/{fault}")
+    on_hosts.assert_as_documented(fault, recorded.record["size"], *on_hosts.views(fault)[view], recorded.diagnose(view))
+
+
+@pytest.mark.parametrize(("recorded", "name"), bundles("checks"), ids=str)
+def test_proof(recorded: Recording, name: str) -> None:
+    assert verdict(recorded.diagnose(name), name.partition("-")[0]) == recorded.record["verdicts"][name]
+
+
+@pytest.mark.parametrize(("recorded", "name"), bundles("healthy"), ids=str)
+def test_healthy(recorded: Recording, name: str) -> None:
+    done, size = recorded.diagnose(name), recorded.record["size"]
+    assert [each["code"] for each in above_info(done.report)] == ([] if size % 2 else ["QU003"])
+    assert (done.status, len(done.report["cluster"]["nodes"])) == (0, size)
