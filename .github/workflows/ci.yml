@@ -1,4 +1,4 @@
-# Every pull request runs .ci/run: lint, types, all tests, the documentation site and the benchmarks.
+# Every pull request runs .ci/run: lint, types, the quick and extended tests, the documentation site and the benchmarks.
 name: CI
 
 on:
@@ -13,7 +13,7 @@ concurrency:
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 75
+    timeout-minutes: 40
     permissions:
       contents: read
     steps:
@@ -23,11 +23,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-python@a26af69be951a213d495a4c3e4e4022e16d87065 # v5.6.0
         with:
-          python-version: "3.13"
-      - uses: actions/setup-go@d35c59abb061a4a6fb18e82ac0862c26744d6ab5 # v5.5.0
-        with:
-          go-version: "1.26"
-          cache: false
+          python-version: "3.11" # the oldest; .ci/run installs the newest
       - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
         with:
           init-shell: none
@@ -37,3 +33,11 @@ jobs:
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
           sudo env "PATH=$PATH" CI=true .ci/run
+      - if: always()
+        run: sudo chown -R "$USER" .
+      - if: failure() || cancelled()
+        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with:
+          name: test-failures
+          path: test-failures
+          if-no-files-found: ignore

@@ -42,6 +42,7 @@ def system_jwts(lab: HostLab) -> set[bytes]:
     return {(node.directory / "accounts" / f"{lab.keys.identity.system.key}.jwt").read_bytes() for node in lab.nodes}
 
 
+@pytest.mark.extended
 def test_a_key_is_added_with_one_restart_and_removed_again(lab: HostLab) -> None:
     node1, (before,) = lab["node1"], system_jwts(lab)
     pids = [node.pid for node in lab.nodes]

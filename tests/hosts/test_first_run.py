@@ -65,6 +65,7 @@ def give(lab: HostLab, account: str) -> str:
 
 
 @pytest.mark.parametrize("has_system_seed", [False, True])
+@pytest.mark.extended
 def test_a_healthy_cluster_takes_twelve_lines_and_ends_with_the_next_command(
     lab: HostLab, has_system_seed: bool
 ) -> None:
@@ -80,6 +81,7 @@ def test_a_healthy_cluster_takes_twelve_lines_and_ends_with_the_next_command(
     assert lab["node1"].doctor("run --format nagios").status == 0
 
 
+@pytest.mark.extended
 def test_streams_has_the_replicas_on_other_nodes_from_the_meta_log(lab: HostLab) -> None:
     streams = json.loads(lab["node1"].doctor("streams --no-seeds --json").out)["streams"]
     assert {each["replicas"] for each in streams} == {1, 3}
@@ -88,6 +90,7 @@ def test_streams_has_the_replicas_on_other_nodes_from_the_meta_log(lab: HostLab)
         assert states == ["held"] * each["replicas"] + ["none"] * (3 - each["replicas"]), each
 
 
+@pytest.mark.extended
 def test_the_best_means_at_hand_is_used(lab: HostLab) -> None:
     assert means(lab["node1"].doctor("run --json --no-seeds")) == ["meta log"]
     assert means(lab["node1"].doctor("run --json")) == ["symphony seed", "meta log"]
@@ -112,6 +115,7 @@ def test_ordinary_credentials_are_named_and_cost_nothing(lab: HostLab, has_syste
 
 
 @pytest.mark.parametrize("options", ["--ssh", "--ssh admin --sudo"])
+@pytest.mark.extended
 def test_ssh_skips_only_what_needs_a_load_balancer_or_a_second_sample(lab: HostLab, options: str) -> None:
     lab.set_system_seed(is_there=True)
     done = lab["node1"].doctor(f"run --json --timeout 30s {options}")
@@ -154,6 +158,7 @@ def test_a_configuration_that_cannot_be_read_names_the_host(lab: HostLab) -> Non
 
 
 @pytest.mark.parametrize("place", ["node2", "node1 --ssh"])
+@pytest.mark.extended
 def test_the_reason_why_a_server_does_not_start_is_read_in_the_journal(lab: HostLab, place: str) -> None:
     lab["node2"].sh("systemctl stop symphony; chmod 0 /opt/symphony/storage; systemctl start symphony; sleep 1")
     try:
@@ -219,6 +224,7 @@ def test_ok_to_stop_answers_as_far_as_the_accounts_see(lab: HostLab) -> None:
     assert node1.doctor("ok-to-stop node2").status == 0
 
 
+@pytest.mark.extended
 def test_fix_scales_a_bucket_with_the_credentials_of_its_owner_alone(lab: HostLab) -> None:
     made = asyncio.run(lab.break_("r1-bucket"))
     assert roots(lab["node1"].doctor("run --json")) == [("JS001", list(made.nodes))]

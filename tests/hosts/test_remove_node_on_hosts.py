@@ -8,7 +8,7 @@ import pytest
 
 from .lab import lab_of_hosts, roots
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.cluster
 
 
 def test_five_hosts_become_three(tmp_path: Path) -> None:

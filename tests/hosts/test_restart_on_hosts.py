@@ -12,7 +12,7 @@ from .lab import HostLab, lab_of_hosts
 if TYPE_CHECKING:
     from tests.support.how_to import Documented
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from tests.support.how_to import Documented
 from .clients import BUCKET, restart_all, stored, writing
 from .lab import HostLab, lab_of_hosts, roots
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.cluster
 
 _BACKUPS = "/var/backups/symphony"
 _SECRET = "--passphrase-file /root/passphrase"

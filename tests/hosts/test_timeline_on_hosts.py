@@ -10,7 +10,7 @@ import pytest
 
 from .lab import lab_of_hosts
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.cluster
 
 
 def test_a_night_with_an_outage(tmp_path: Path) -> None:

@@ -38,6 +38,11 @@ def is_live(item: pytest.Item) -> bool:
     return item.get_closest_marker("cluster") is not None
 
 
+def _is_tapped(item: pytest.Item) -> bool:
+    """Include the tests on the files of a stopped cluster: the first of them starts it."""
+    return is_live(item) or "origin" in item.fixturenames
+
+
 def note(item: pytest.Item, text: str) -> None:
     """Add a line about a live test to the end of the run."""
     item.stash.setdefault(_NOTES, []).append(text)
@@ -58,7 +63,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    if not is_live(item):
+    if not _is_tapped(item):
         return (yield)
     evidence = item.config.stash[EVIDENCE]
     os.environ[evidence_tap.VARIABLE] = str(evidence.folder)
@@ -73,7 +78,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Put the clusters into the report, which a worker sends to the main process."""
     report = yield
-    if report.when == "teardown" and is_live(item):
+    if report.when == "teardown" and _is_tapped(item):
         report.clusters = len(item.config.stash[EVIDENCE].labs())
         report.notes, _MADE_AGAIN.reasons = [*_MADE_AGAIN.reasons, *item.stash.get(_NOTES, ())], []
     return report

@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+from functools import cache
+
 import pytest
 
+from symphony_doctor.commands import run
 from symphony_doctor.lab.faults import FAULTS
 from tests.hosts import faults as on_hosts
 from tests.support.diagnosing import MODES, above_info
 from tests.support.expected import LAB_FAULTS, assert_diagnosed
 from tests.support.recorded_proofs import verdict
 from tests.support.recordings import Recording, recording, recordings
+
+_load_checks_once = cache(run.load_checks)
+
+
+@pytest.fixture(autouse=True)
+def _same_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The search for installed checks would be a quarter of each run."""
+    monkeypatch.setattr(run, "load_checks", lambda directories, _judging: _load_checks_once(directories))
 
 
 def bundles(group: str) -> list[tuple[Recording, str]]:

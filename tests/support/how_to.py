@@ -67,7 +67,7 @@ _VENV = "python3 -m venv .venv && .venv/bin/pip install"
 _LAB = f"{_VENV} --quiet --upgrade pip && .venv/bin/pip install --quiet '.[lab]'"
 NOT_RUN = {
     "It starts the tests. .ci/run takes it from the README": (
-        f"{_LAB} --group test && .venv/bin/pytest --quiet -n 6 -m 'not extended'",
+        f"{_LAB} --group test && .venv/bin/pytest --quiet -n 3 -m quick",
     ),
     "It needs a package index. .ci/run installs the wheel and runs its demo": (
         f"{_LAB} && .venv/bin/symphony-doctor demo",

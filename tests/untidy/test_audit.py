@@ -86,7 +86,6 @@ async def _harm(one: Site) -> None:
                 size //= 2
 
 
-@pytest.mark.thorough
 def test_the_audit_reads_every_replica(tmp_path: Path) -> None:
     """Scaling without clients is harmless. Then one follower loses a message, and its counts do not show it."""
 

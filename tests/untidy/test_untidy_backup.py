@@ -69,7 +69,7 @@ async def _compare(one: Site, backup: Backup, before: dict[Name, list[Message]],
             await ask(client, f"STREAM.DELETE.{stream.name}")
 
 
-@variants.every_server
+@variants.every_server_and_newest_in_ci
 def test_a_killed_backup_continues_and_has_every_message(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server, encrypted=encrypted) as one:

@@ -34,7 +34,7 @@ async def _killed_and_repeated(one: Site, command: list[str]) -> Done:
     return await commands.run(command)
 
 
-@variants.every_server
+@variants.every_server_and_newest_in_ci
 def test_fix_adds_replicas_and_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server, encrypted=encrypted) as one:
@@ -50,8 +50,7 @@ def test_fix_adds_replicas_and_loses_nothing(tmp_path: Path, version: str, *, en
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
-@variants.every_server
+@variants.every_server_and_newest_in_ci
 def test_undo_takes_the_whole_plan_back(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server, encrypted=encrypted) as one:

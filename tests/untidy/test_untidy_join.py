@@ -100,7 +100,7 @@ def _config(one: Site) -> bytes:
     return (one.root / "node1" / "nats.config").read_bytes()
 
 
-@variants.every_server
+@variants.every_server_and_newest_in_ci
 def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
@@ -112,7 +112,6 @@ def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) ->
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 @variants.every_server
 def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
@@ -127,7 +126,6 @@ def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, 
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     "moment",
     [("stop", "node3"), ("stop", "node1"), ("start", "node1", '! grep -q ^cluster "$2/nats.config"')],
@@ -162,7 +160,6 @@ async def _finish(one: Site, disturbed: Callable[[], Awaitable[None]], sequel: s
     await (_assert_cluster(one, done) if sequel == "continued" else _assert_instance(one, done, config))
 
 
-@pytest.mark.thorough
 @_SEQUELS
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=lambda each: each.name)
 @pytest.mark.parametrize("phase", _PHASES, ids=lambda each: each.name)
@@ -183,7 +180,6 @@ def test_a_join_that_is_stopped_loses_nothing(
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("node", NODES)
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, node: str) -> None:
@@ -205,7 +201,6 @@ def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, nod
     assert slow.with_suffix(".used").exists()
 
 
-@pytest.mark.thorough
 def test_growing_to_five_nodes_loses_nothing(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3) as one:
@@ -219,7 +214,6 @@ def test_growing_to_five_nodes_loses_nothing(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 @_SEQUELS
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequel: str) -> None:
@@ -245,7 +239,6 @@ def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequ
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("variant", ["plain", "encrypted", "killed"])
 def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, variant: str) -> None:
     """The dead node has no single copy: join puts them all on the first node."""

@@ -1,4 +1,4 @@
-"""``remove-node`` from five nodes to three, on untidy data and under load."""
+"""``remove-node`` from four or five nodes to three, on untidy data and under load."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.site import Site
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.cluster
 every_version = pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
 
 _PHASES = (
@@ -89,6 +89,18 @@ async def _assert_three_nodes(one: Site) -> None:
     assert set((await audit.replica_counts(one)).values()) == {1, 3}
     _expect_replicated_consumers(one)
     assert await audit.after_change(one) == []
+
+
+@pytest.mark.extended
+def test_four_nodes_become_three_under_load(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=4) as one:
+            await _place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            async with clients.busy(one):
+                assert (await commands.run(_command(one, "node4"))).status == 0
+            await _assert_three_nodes(one)
+
+    asyncio.run(scenario())
 
 
 @every_version

@@ -21,7 +21,7 @@ from tests.untidy import audit, clients, commands, data, reading, site
 from tests.untidy.data import Name
 from tests.untidy.site import Site
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.cluster
 
 _INSTALL = """
 import sys
@@ -84,6 +84,22 @@ def _pauses(one: Site, since: float) -> dict[Name, float]:
         if each.is_written
         for times in [[sent.sent for sent in one.records[each.account, each.name].messages if sent.sent > since]]
     }
+
+
+@pytest.mark.extended
+def test_a_restart_under_load_loses_nothing(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3) as one:
+            await _replicate(one)
+            before = {node.name: node.pid for node in one.lab.nodes}
+            async with clients.busy(one):
+                assert (await commands.run(_restart(one, "--temporary-keys"))).status == 0
+            assert all(node.pid not in {None, before[node.name]} for node in one.lab.nodes)
+            # with interest retention, a restarted replica can miss an acknowledgement
+            one.records["alice", "EVENTS"].may_keep_more = True
+            assert await audit.audit(one, is_last=True) == []
+
+    asyncio.run(scenario())
 
 
 def test_an_upgrade_under_load_loses_nothing(tmp_path: Path) -> None:

@@ -94,9 +94,9 @@ async def _accept_noted_starts(one: Site, output: str) -> None:
 @pytest.mark.parametrize(
     ("saved_by", "restored_on", "is_killed"),
     [
-        pytest.param(NEWEST, NEWEST, False, id=NEWEST),
+        pytest.param(NEWEST, NEWEST, False, id=NEWEST, marks=pytest.mark.extended),
         *(
-            pytest.param(one, other, True, id=f"{one}-to-{other}-killed", marks=pytest.mark.thorough)
+            pytest.param(one, other, True, id=f"{one}-to-{other}-killed")
             for one, other in ((NEWEST, NEWEST), (MIDDLE, MIDDLE), (OLDEST, OLDEST), (OLDEST, NEWEST))
         ),
     ],

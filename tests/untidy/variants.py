@@ -9,11 +9,14 @@ from tests.untidy import audit, data
 from tests.untidy.site import Site
 
 _OTHERS = [
-    pytest.param(MIDDLE, False, id=MIDDLE, marks=pytest.mark.thorough),
-    pytest.param(OLDEST, False, id=OLDEST, marks=pytest.mark.thorough),
-    pytest.param(NEWEST, True, id="encrypted", marks=pytest.mark.thorough),
+    pytest.param(MIDDLE, False, id=MIDDLE),
+    pytest.param(OLDEST, False, id=OLDEST),
+    pytest.param(NEWEST, True, id="encrypted"),
 ]
 every_server = pytest.mark.parametrize(("version", "encrypted"), [pytest.param(NEWEST, False, id=NEWEST), *_OTHERS])
+every_server_and_newest_in_ci = pytest.mark.parametrize(
+    ("version", "encrypted"), [pytest.param(NEWEST, False, id=NEWEST, marks=pytest.mark.extended), *_OTHERS]
+)
 
 
 async def single_replicas(site: Site) -> set[data.Name]:

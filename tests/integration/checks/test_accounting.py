@@ -493,7 +493,6 @@ async def test_js029_fault_a_mirror_stops_at_a_message_that_is_too_large(alice: 
     await alice.until_holds("FILES_copy", 4)
 
 
-@pytest.mark.thorough
 @on_cluster
 async def test_js008_fault_mirrors_stop_when_they_get_replicas_under_load(alice: Tenant) -> None:
     """It is a race in the server, which most mirrors lose."""
@@ -522,7 +521,6 @@ async def test_js008_fault_mirrors_stop_when_they_get_replicas_under_load(alice:
         await alice.until_holds(name, (await alice.api("STREAM.INFO.LIVE"))["state"]["messages"])
 
 
-@pytest.mark.thorough
 @on_cluster
 async def test_js029_fault_the_origin_of_a_source_was_created_again(alice: Tenant) -> None:
     """With a new filter, the source copies the new messages."""

@@ -73,6 +73,7 @@ def ask(lab: Lab, user: str, subject: str, *body: dict[str, Any]) -> dict[str, A
     return asyncio.run(request())
 
 
+@pytest.mark.extended
 def test_bk001_fault_no_backup_was_saved(inventory: Path) -> None:
     """The printed command saves one. The finding goes, also in a bundle, and returns with a lower threshold."""
     (finding,) = run(inventory, "BK001").findings("BK001")

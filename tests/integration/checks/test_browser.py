@@ -18,7 +18,7 @@ import trustme
 from symphony_doctor.lab.cluster import Lab
 from tests.support.real_proxies import SECONDS, Proxy, program_path
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.cluster
 
 SCRIPT = "script-src 'self' 'unsafe-eval' blob:"
 PROVIDER = "https://login.example.com"

@@ -287,7 +287,6 @@ def test_ui003_fault_a_client_certificate_is_demanded(lab: Lab) -> None:
             assert look(lab)[1]["UI003"] == "passed"
 
 
-@pytest.mark.thorough
 def test_ui004_fault_browsers_get_addresses_that_bypass_the_proxy(start: Callable[..., Lab], tmp_path: Path) -> None:
     """The WebSocket ports have no TLS, and the public address has. With no_advertise the note is gone."""
     own = start(nodes=3, tls=True)

@@ -103,7 +103,6 @@ def test_lb012_fault_idle_timeout(start: Callable[..., Lab]) -> None:
     assert findings(lab) == []
 
 
-@pytest.mark.thorough
 def test_lb012_fault_maximum_lifetime(start: Callable[..., Lab]) -> None:
     """Three programs are cut at the same age, and reconnect."""
     lab = start(nodes=1)
@@ -129,7 +128,7 @@ def test_lb012_fault_maximum_lifetime(start: Callable[..., Lab]) -> None:
     [
         (False, b"PROXY TCP4 10.0.0.1 10.0.0.2 1 2\r\n", "send data that is not NATS"),
         (True, b"PROXY TCP4 10.0.0.1 10.0.0.2 1 2\r\n", "fail the TLS handshake"),
-        pytest.param(False, b"\x16\x03\x01\x00\x05hello", "send data that is not NATS", marks=pytest.mark.thorough),
+        (False, b"\x16\x03\x01\x00\x05hello", "send data that is not NATS"),
     ],
     ids=["PROXY", "PROXY before TLS", "TLS toward a plain port"],
 )

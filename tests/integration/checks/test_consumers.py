@@ -88,6 +88,7 @@ def test_co004_fault_a_message_that_no_client_can_process(start: Callable[..., L
         assert found(lab, mode) == [("CO004", f"{STREAM} > billing")]
 
 
+@pytest.mark.extended
 def test_co003_fault_a_consumer_for_each_start_of_a_client(start: Callable[..., Lab]) -> None:
     """No client waits for any of them, and their server has been up for a minute."""
     lab = start(nodes=1)

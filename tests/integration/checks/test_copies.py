@@ -153,7 +153,6 @@ def test_dl001_near_miss_the_log_deletes_a_stream_whose_directory_is_still_there
     assert "GONE" in found["detail"]
 
 
-@pytest.mark.thorough
 def test_each_node_has_the_only_whole_copy_of_another_stream(start: Callable[..., Lab]) -> None:
     """No node may lose its Raft logs: the printed steps move the leaders, and scale each stream by itself."""
     lab = start()
@@ -186,7 +185,6 @@ def test_dl007_fault_a_node_runs_alone(start: Callable[..., Lab]) -> None:
     run_alone(lab)
 
 
-@pytest.mark.thorough
 def test_dl006_fault_a_node_that_ran_alone_has_returned(start: Callable[..., Lab]) -> None:
     """The stream that was made there is named afterwards, also without the server's line about it."""
     lab = start()
@@ -225,7 +223,6 @@ def run_alone(lab: Lab) -> None:
     assert "MEANWHILE" in found["detail"]
 
 
-@pytest.mark.thorough
 def test_dl001_fault_two_identities_have_data(tmp_path: Path) -> None:
     """A repair does not choose. The printed join keeps the data of one node, and that of the other on its disk."""
 
@@ -272,7 +269,6 @@ def test_dl001_fault_two_identities_have_data(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("version", ["2.10.26", NEWEST])
 def test_js016_absent_and_dl005_absent_while_clients_write_and_remove(version: str, start: Callable[..., Lab]) -> None:
     """Keys are overwritten, and messages expire, are purged and exceed limits. Then all nodes stop under that load."""

@@ -278,6 +278,7 @@ def test_js006_fault_no_majority_of_peers(lost: Report) -> None:
     assert cause_of(lost, finding) == "QU001"
 
 
+@pytest.mark.extended
 def test_sv004_fault_without_a_meta_leader(lost: Report) -> None:
     """The server that is left says itself that it is not healthy, because the quorum is lost."""
     (finding,) = findings(lost, "SV004")

@@ -141,6 +141,7 @@ def slow_disk(tmp_path: Path) -> Iterator[SlowDisk]:
 
 
 @pytest.mark.skipif(not (SSHD and SSH), reason=WHY)
+@pytest.mark.cluster
 def test_sv007_fault_on_a_slow_disk_of_another_host(slow_disk: SlowDisk, origin: Path, tmp_path: Path) -> None:
     """A server that writes to a disk of 500 bytes per second, behind a real sshd: each page takes eight seconds."""
     node = slow_disk.directory / "node2"
@@ -174,6 +175,7 @@ GROUPS = Path("/sys/fs/cgroup/unified")
 @pytest.mark.skipif(
     not (GROUPS / "io.pressure").exists(), reason="needs cgroups of version 2 beside those of version 1"
 )
+@pytest.mark.cluster
 def test_sv007_fault_on_a_disk_that_delays_each_write(slow_disk: SlowDisk, origin: Path) -> None:
     """No write takes long: each takes a quarter of a second."""
     node = slow_disk.directory / "node2"

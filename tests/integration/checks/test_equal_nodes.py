@@ -119,6 +119,7 @@ def test_js033_fault_a_gateway_adds_peers(start: Callable[..., Lab], tmp_path: P
     assert sorted(each["code"] for each in selected(lab, "both", "JS007,JS033,QU001,QU002,QU004")) == ["JS033", "QU004"]
 
 
+@pytest.mark.extended
 def test_js034_fault_snapshots_fail_and_a_log_grows(start: Callable[..., Lab], tmp_path: Path) -> None:
     """One server cannot write the snapshots of a stream. The limits are lowered to the size of a test."""
     lab = start(nodes=3)

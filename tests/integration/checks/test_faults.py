@@ -14,7 +14,22 @@ from tests.support.expected import LAB_FAULTS, assert_diagnosed
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.parametrize("fault", LAB_FAULTS)
+ONE_OF_EACH_AREA = {
+    "dead-node",
+    "config-drift",
+    "wizard-per-node",
+    "cluster-name",
+    "missing-jwt",
+    "r1-bucket",
+    "ui-degraded",
+}
+"""The lab has no fault of load balancers, backups and the probe: their own files mark one."""
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [pytest.param(each, marks=pytest.mark.extended) if each in ONE_OF_EACH_AREA else each for each in LAB_FAULTS],
+)
 def test_fault(fault: str, start_broken: StartBroken, recorder: Recorder, tmp_path: Path) -> None:
     expected = LAB_FAULTS[fault]
     lab, made = start_broken(fault, expected.size, tls=expected.tls)

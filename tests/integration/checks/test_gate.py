@@ -13,8 +13,7 @@ from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.run import run
 from symphony_doctor.testing import healthy, installed_checks
 from tests.support.broken_clusters import broken_clusters
-
-from ..unit import forbidding  # noqa: TID252
+from tests.unit import forbidding
 
 NODES = {node.name for node in healthy().nodes}
 COMING_BACK = {forbidding.broken_configuration, forbidding.chain_without_intermediate, forbidding.expired_certificate}

@@ -18,7 +18,7 @@ from tests.support.program import PROGRAM, doctor
 pytestmark = pytest.mark.cluster
 
 RUNS = 10
-SIZES = (1, 3, pytest.param(5, marks=pytest.mark.thorough))
+SIZES = (1, 3, 5)
 
 
 @pytest.mark.parametrize("nodes", SIZES)

@@ -24,7 +24,7 @@ from tests.support.damaged_copies import damage, fill
 from tests.support.diagnosing import Doctor
 from tests.support.servers import NEWEST, server_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.cluster
 
 RUNS = 8
 BUCKET = {"max_msgs_per_subject": 1, "deny_delete": True, "discard": "new"}

@@ -117,6 +117,7 @@ def test_lb001_fault_an_address_that_is_no_node(lab: Lab, tmp_path: Path) -> Non
     assert found["title"] == "upstream nats_backend forwards to 127.0.0.1:1, which is not a node"
 
 
+@pytest.mark.extended
 def test_lb002_fault(lab: Lab, tmp_path: Path) -> None:
     """ip_hash, or balance source, is taken out of the upstream of the WebSocket ports."""
     for text in (without(page(lab), "ip_hash"), without(haproxy(lab), "balance source")):

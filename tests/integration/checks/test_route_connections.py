@@ -76,6 +76,7 @@ def findings(lab: Lab, codes: str, mode: str = "nats", *more: str) -> list[dict[
     return list(Doctor(lab).run(mode, "--select", codes, "--timeout", "30s", *more)[1]["findings"])
 
 
+@pytest.mark.extended
 def test_rt011_fault_one_connection_is_lost_and_cannot_return(proxied: Proxied, tmp_path: Path) -> None:
     """All nodes have routes to each other, and Raft works."""
     lab, proxy = proxied

@@ -142,6 +142,7 @@ def test_a_bundle_has_no_server_twice_that_restarted_while_it_was_collected(
     assert not judge("RT004", cluster_of(read_bundle(written.path).snapshot)).findings
 
 
+@pytest.mark.extended
 def test_js012_fault_leaders_move(lab: Lab) -> None:
     """Every leader moves to one node between two samples."""
 

@@ -63,6 +63,7 @@ def test_rt010_fault_connections_are_cut(start: Callable[..., Lab]) -> None:
     assert finding["title"].startswith("The routes of node2 broke 3 times")
 
 
+@pytest.mark.extended
 def test_js019_fault_elections(start: Callable[..., Lab], tmp_path: Path) -> None:
     """The meta group has a leader at each look, and another one each time."""
     lab = start(nodes=3)

@@ -159,6 +159,7 @@ def test_a_full_disk_and_a_closed_stream(
     assert (done.status, [each["stream"] for each in done.report["missing"]]) == (1, ["half"])
 
 
+@pytest.mark.quick
 def test_the_commands_of_the_page(start: Callable[..., Lab], tmp_path: Path, documented: Documented) -> None:
     lab, directory, passphrase = start(nodes=1, user_accounts=1), tmp_path / "backups", tmp_path / "passphrase"
     passphrase.write_text("four words are enough\n")
@@ -243,7 +244,6 @@ def test_memory_streams_of_an_old_server_are_read_and_replayed(start: Callable[.
     as_alice(start(nodes=1, user_accounts=1, server=server_of(OLDEST)), scenario)
 
 
-@pytest.mark.thorough
 def test_the_loss_of_the_leader_during_a_snapshot(start: Callable[..., Lab], tmp_path: Path) -> None:
     """A replicated stream comes from its new leader. A single copy on the lost node makes the backup incomplete."""
     lab, directory, count = start(nodes=3, user_accounts=1), tmp_path / "backups", 200

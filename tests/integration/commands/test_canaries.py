@@ -242,6 +242,7 @@ def test_bundles(more: list[str], planted: Planted, tmp_path: Path) -> None:
     planted.run("run", "--bundle", path, "--format", "json")
 
 
+@pytest.mark.extended
 def test_the_report_of_what_was_masked_names_every_kind(planted: Planted, tmp_path: Path) -> None:
     path = tmp_path / "b.tar.gz"
     planted.run("bundle", "collect", *planted.arguments, "--interval", "200ms", "--output", path)
@@ -253,6 +254,7 @@ def test_the_report_of_what_was_masked_names_every_kind(planted: Planted, tmp_pa
     assert any(place.startswith("answers/") for place in places)
 
 
+@pytest.mark.extended
 def test_the_files_hold_what_was_read(planted: Planted, tmp_path: Path) -> None:
     """The search is not in vain: the fields and lines with the secrets are there, masked."""
     path = tmp_path / "b.tar.gz"
@@ -265,6 +267,7 @@ def test_the_files_hold_what_was_read(planted: Planted, tmp_path: Path) -> None:
     assert b"could not store" in files["nodes/node1/log-tail.txt"]
 
 
+@pytest.mark.extended
 def test_plans_and_journals_of_repairs(planted: Planted) -> None:
     planted.run("fix", *planted.arguments[:-6], "--dry-run")
     assert planted.canaries.found_below(Path(planted.environment["XDG_STATE_HOME"])) == []

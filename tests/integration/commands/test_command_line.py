@@ -55,11 +55,13 @@ def node_options(root: Path) -> list[str]:
     return [argument for name in NODES for argument in ("--node", str(root / name))]
 
 
+@pytest.mark.extended
 def test_status_0_healthy(origin: Path) -> None:
     done = offline(origin)
     assert (done.status, done.err) == (0, "")
 
 
+@pytest.mark.extended
 def test_status_1_findings(broken: Path) -> None:
     done = offline(broken)
     assert (done.status, done.err) == (1, "")
@@ -103,6 +105,7 @@ def test_status_1_findings(broken: Path) -> None:
     ],
     ids=lambda value: " ".join(value).replace("{root}/", "") or "none" if isinstance(value, list) else "",
 )
+@pytest.mark.extended
 def test_status_2_command_line(arguments: list[str], words: str, origin: Path, tmp_path: Path) -> None:
     given = [each.replace("{root}", str(origin)) for each in arguments]
     if arguments and not {"--node", "--offline"} & set(arguments):
@@ -121,6 +124,7 @@ def test_status_2_is_found_before_anything_is_looked_at(tmp_path: Path) -> None:
     assert done.status == 2
 
 
+@pytest.mark.extended
 def test_status_3_evidence_missing() -> None:
     """Nothing is found, and an address that was asked for did not answer: health is not proven."""
     done = doctor("run", "--server", "127.0.0.1:1")
@@ -128,6 +132,7 @@ def test_status_3_evidence_missing() -> None:
     assert "127.0.0.1:1 refuses connections" in " ".join(done.out.split())
 
 
+@pytest.mark.extended
 def test_status_4_a_check_crashes(broken: Path, tmp_path: Path) -> None:
     """A check of --checks-dir that crashes is reported as crashed; the others run, and 4 wins over 1."""
     checks_dir = tmp_path / "rules"
@@ -178,6 +183,7 @@ def test_a_baseline_that_is_no_report(origin: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("more", [[], ["--wait", "50s"]], ids=["looking", "waiting"])
+@pytest.mark.extended
 def test_status_130_interrupted(more: list[str]) -> None:
     """Ctrl-C in the middle of a slow run: at once 130 and what is there, no traceback, no process left."""
     with listening(say(b"")) as port:

@@ -16,6 +16,7 @@ from tests.support.program import PROGRAM, assert_clean, doctor
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.quick
 def test_demo(tmp_path: Path) -> None:
     """A healthy cluster, a fault, the finding, the repair, a healthy cluster; status 0, and nothing is left."""
     done = doctor("demo", environment={"TMPDIR": str(tmp_path)}, within=180)

@@ -15,7 +15,7 @@ from tests.support.diagnosing import Doctor
 from tests.support.how_to import Documented, name_directories
 from tests.support.program import doctor
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.quick]
 
 
 @pytest.fixture(scope="module")
@@ -37,8 +37,9 @@ def access(lab: Lab) -> list[str]:
         (["self-test"], "node3"),
         (["ok-to-stop", "node2"], "node2"),
         (["timeline"], "writes  "),
+        (["verify"], "No damage found"),
     ],
-    ids=["streams", "self-test", "ok-to-stop", "timeline"],
+    ids=["streams", "self-test", "ok-to-stop", "timeline", "verify"],
 )
 def test_a_question_about_the_cluster(command: list[str], words: str, access: list[str]) -> None:
     done = doctor(*command, *access)

@@ -37,6 +37,7 @@ from tests.support.program import PROGRAM
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.quick
 def test_set_replicas_repairs_undoes_and_changes_nothing_else(start_broken: StartBroken) -> None:
     lab, broken = start_broken("r1-bucket")
     doctor = Repairer(lab)
@@ -215,7 +216,7 @@ def test_push_writes_every_resolvers_file_again(start: Callable[..., Lab], fault
     ("fault", "code", "restart"),
     [
         ("cluster-name", "RT001", True),
-        pytest.param("missing-route", "RT002", False, marks=pytest.mark.thorough),
+        ("missing-route", "RT002", False),
         ("unknown-route", "RT005", False),
         ("config-drift", "CF008", False),
     ],

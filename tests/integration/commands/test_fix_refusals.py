@@ -150,7 +150,7 @@ def test_a_connection_lost_in_the_middle_is_judged_by_another_look(start: Callab
         assert replicas(lab) == 3
 
 
-@pytest.mark.parametrize("every", [11, pytest.param(1, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("every", [11, 1])
 def test_killed_at_any_step_of_an_action_on_a_stream(start: Callable[..., Lab], every: int) -> None:
     """The stream has its old or its new configuration, whole; the journal can be read and says which step it was."""
     lab = start()

@@ -101,6 +101,7 @@ def test_a_rehearsal_names_the_accounts_that_stop_the_join(start: Callable[..., 
     assert not places[1].exists()
 
 
+@pytest.mark.quick
 def test_a_join_that_has_not_made_a_cluster_yet_can_be_undone(tmp_path: Path) -> None:
     """The instance runs as before, with all of its data."""
 
@@ -174,7 +175,7 @@ async def _start_node4(one: Instance) -> None:
 
 
 @pytest.mark.parametrize("state", ["never started", "is a peer", "is a peer that is down", "becomes a peer"])
-@pytest.mark.parametrize("version", [NEWEST, pytest.param(OLDEST, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_a_node_that_was_just_added_can_be_taken_back(tmp_path: Path, version: str, state: str) -> None:
     """The nodes that were a cluster before go on all the time."""
 

@@ -20,6 +20,7 @@ from tests.support.program import PROGRAM, doctor
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.quick
 def test_up_break_down(tmp_path: Path) -> None:
     """`lab up`, `lab break` and `lab down` are processes of their own; the printed commands work as they are."""
     root = tmp_path / "lab"

@@ -280,7 +280,6 @@ def test_a_module_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Pa
     assert offline.unharmed(report)
 
 
-@pytest.mark.thorough  # it takes 20 s of CPU time, and tests/unit/engine/test_run.py has a shorter limit
 def test_a_check_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Path) -> None:
     text = textwrap.dedent("""
         @check("XY001", name="works-for-ever", severity=Severity.ERROR, needs=())

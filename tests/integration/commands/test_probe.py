@@ -57,6 +57,7 @@ def limits(**more: int) -> JetStreamLimits:
     return JetStreamLimits(**{"mem_storage": -1, "disk_storage": -1, "streams": -1, "consumer": -1, **more})
 
 
+@pytest.mark.quick
 def test_pr001_absent_and_pr002_absent_and_pr003_absent_and_pr004_absent(lab: Lab) -> None:
     """With one node's directory alone, every step passes through each node, by NATS and by WebSocket."""
     urls = [lab.nodes[1].client_url, f"ws://127.0.0.1:{lab.nodes[2].websocket_port}"]
@@ -141,6 +142,7 @@ def test_without_a_user_it_names_what_it_needs(lab: Lab) -> None:
     assert "cirata nats credentials" in " ".join(done.out.split())
 
 
+@pytest.mark.extended
 def test_pr001_fault_public_address_refuses(lab: Lab) -> None:
     """Nothing listens on the public address, while all nodes work."""
     with refusing_port() as port:
@@ -176,7 +178,6 @@ def test_pr004_near_miss_the_bucket_of_a_running_probe(lab: Lab) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 def test_probes_take_turns_for_the_last_stream_of_an_account(lab: Lab) -> None:
     async def scenario() -> None:
         key = await add_tenant(lab, "last", limits(streams=1))
@@ -232,6 +233,7 @@ def test_the_next_probe_removes_the_bucket_of_a_killed_one_and_no_other(lab: Lab
     asyncio.run(scenario())
 
 
+@pytest.mark.extended
 def test_pr004_fault_a_leftover_that_the_user_may_not_remove(lab: Lab) -> None:
     """A killed probe has left its bucket, and the next user may delete every stream but that."""
 
@@ -279,6 +281,7 @@ def test_pr001_fault_and_pr002_near_miss(start_broken: Broken) -> None:
     assert finding["remedies"][0]["commands"][0].startswith("symphony-doctor run --node")
 
 
+@pytest.mark.extended
 def test_pr002_fault_the_public_address_cuts_the_connection(lab: Lab) -> None:
     """A load balancer accepts the login, and closes the connection at the first message."""
 
@@ -293,7 +296,6 @@ def test_pr002_fault_the_public_address_cuts_the_connection(lab: Lab) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 def test_pr002_fault_route_partition(start_broken: Broken) -> None:
     """Two nodes have no route to each other, and both have one to the third."""
     lab, fault = start_broken("route-partition")
@@ -303,6 +305,7 @@ def test_pr002_fault_route_partition(start_broken: Broken) -> None:
     assert (done.status, finding["code"], sorted(finding["nodes"])) == (1, "PR002", sorted(fault.nodes))
 
 
+@pytest.mark.extended
 def test_pr003_fault_no_space_on_the_server(start: Callable[..., Lab]) -> None:
     """A stream of a tenant reserves all storage of the server, and the probe passes once it is gone."""
     lab = start(1, user_accounts=1)
@@ -319,7 +322,6 @@ def test_pr003_fault_no_space_on_the_server(start: Callable[..., Lab]) -> None:
     assert probe(lab).status == 0
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(("nodes", "version"), [(1, "newest"), (5, "newest"), (3, OLDEST), (3, MIDDLE)])
 def test_other_sizes_and_versions_with_tls(start: Callable[..., Lab], nodes: int, version: str) -> None:
     lab = start(nodes, server_of(version), tls=True)
@@ -328,7 +330,6 @@ def test_other_sizes_and_versions_with_tls(start: Callable[..., Lab], nodes: int
     assert list(statuses(done).values()) == [{"passed"}] * nodes
 
 
-@pytest.mark.thorough
 def test_a_tenant_near_its_limit_of_connections_keeps_them(lab: Lab) -> None:
     async def scenario() -> None:
         key = await add_tenant(lab, "crowded", limits(), connections=3)

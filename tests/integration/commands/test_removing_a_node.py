@@ -66,6 +66,7 @@ def four(start: Callable[..., Lab]) -> Iterator[Lab]:
     asyncio.run(Lab.open(lab.root).stop())
 
 
+@pytest.mark.quick
 def test_a_node_with_a_single_copy_is_removed(four: Lab, documented: Documented, tmp_path: Path) -> None:
     name, options = asyncio.run(_single_copy(four)), _options(four)
     names = {"node5": name, "--ssh": ""}

@@ -59,6 +59,14 @@ async def leaders(root: Path) -> set[str]:
     return found
 
 
+@pytest.mark.quick
+def test_only_the_named_node_restarts(root: Path) -> None:
+    before = processes(root)
+    done = restart(root, "node2", "--yes", "--allow-pause", "--json")
+    assert done.status == 0, done.out + done.err
+    assert [(name, pid is None) for name, pid in processes(root).items() if pid != before[name]] == [("node2", False)]
+
+
 def test_it_stops_at_a_node_that_does_not_return_and_continues_there(root: Path) -> None:
     """The command breaks the store of the second node: its server exits with a fatal line."""
     before, ran = processes(root), root / "ran"
@@ -114,7 +122,6 @@ def test_nothing_stops_without_consent_the_lock_and_the_right_service(root: Path
     assert processes(root) == before
 
 
-@pytest.mark.thorough
 def test_leaders_have_moved_when_the_node_stops(root: Path) -> None:
     """The service command does nothing, so only the doctor can have moved them. It notices the old server."""
     lab = Lab.open(root)
@@ -131,7 +138,6 @@ def test_leaders_have_moved_when_the_node_stops(root: Path) -> None:
     assert leader not in asyncio.run(leaders(root))
 
 
-@pytest.mark.thorough
 def test_a_node_that_lost_its_only_copy_stops_the_restart(root: Path) -> None:
     holder = asyncio.run(create(root, "ONLY", "file"))
     command = "rm -r {directory}/storage/jetstream/*/streams/ONLY/msgs"
@@ -140,7 +146,6 @@ def test_a_node_that_lost_its_only_copy_stops_the_restart(root: Path) -> None:
     assert "stream ONLY had 1 messages" in done.out
 
 
-@pytest.mark.thorough
 def test_a_failed_command_leaves_its_node_down_and_no_second_node_stops(root: Path) -> None:
     failed = restart(root, "node2", "--yes", "--run", "echo no such package; exit 100")
     assert failed.status == 1

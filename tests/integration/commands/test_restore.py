@@ -137,6 +137,7 @@ def saved(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Saved]:
         asyncio.run(lab.stop())
 
 
+@pytest.mark.quick
 def test_a_stream_with_messages_is_replaced_only_by_name_and_saved_first(saved: Saved) -> None:
     saved.put("FULL", 2)
     skipped = saved.run("--stream", "FULL")
@@ -223,7 +224,6 @@ def test_a_bucket_that_is_created_again_meanwhile_gives_way(saved: Saved) -> Non
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 def test_a_stream_that_stays_does_not_copy_its_restored_source_twice(saved: Saved) -> None:
     saved.ask("STREAM.DELETE.ORIGIN")
     assert saved.run("--stream", "ORIGIN").status == 0

@@ -34,7 +34,7 @@ from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
 
-VERSIONS = [NEWEST, *(pytest.param(each, marks=pytest.mark.thorough) for each in (OLDEST, MIDDLE))]
+VERSIONS = [NEWEST, OLDEST, MIDDLE]
 WRITTEN = ("EVENTS", "JOBS", "ORDERS")
 
 
@@ -245,7 +245,6 @@ def test_js022_fault_a_scaling_is_killed_after_each_request(version: str, start:
     assert [stream_config(lab, "alice", name)["num_replicas"] for name in ("ORDERS", "OTHER")] == [1, 1]
 
 
-@pytest.mark.thorough
 def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(start: Callable[..., Lab]) -> None:
     """An interest stream is scaled by a bare request, while a client publishes."""
     lab = start()

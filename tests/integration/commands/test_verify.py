@@ -213,7 +213,7 @@ def test_js025_near_miss_blocks_that_are_being_written(start: Callable[..., Lab]
     assert "a memory stream has no files" in " ".join(done.out.split())
 
 
-@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=pytest.mark.thorough)], ids=["whole", "killed"])
+@pytest.mark.parametrize("is_killed", [False, True], ids=["whole", "killed"])
 def test_fix_rebuilds_the_damaged_copy_of_a_leader_while_clients_write(
     start: Callable[..., Lab], tmp_path: Path, *, is_killed: bool
 ) -> None:
@@ -283,7 +283,6 @@ def test_an_encrypted_store_is_not_verified(start: Callable[..., Lab]) -> None:
     assert "the store is encrypted" in " ".join(done.out.split())
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("version", [OLDEST, MIDDLE])
 def test_older_servers(start: Callable[..., Lab], version: str) -> None:
     lab = start(server=server_of(version))

@@ -317,7 +317,6 @@ def test_a_compose_project_is_repaired_and_restarted(docker: Daemon, origin: Pat
     docker.docker("compose", "-f", file, "down")
 
 
-@pytest.mark.thorough
 @pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")
 def test_a_compose_project_gets_new_containers_in_turn(docker: Daemon, origin: Path, tmp_path: Path) -> None:
     """The command kills the doctor once, while the first container is stopped and has the doctor's lock."""
@@ -377,7 +376,6 @@ def test_the_daemon_is_believed_before_the_compose_file(docker: Daemon, origin: 
     docker.docker("compose", "-f", file, "down")
 
 
-@pytest.mark.thorough
 def test_the_printed_commands_move_the_store_of_a_stopped_container(
     docker: Daemon, origin: Path, tmp_path: Path
 ) -> None:
@@ -396,7 +394,6 @@ def test_the_printed_commands_move_the_store_of_a_stopped_container(
     docker.docker("rm", "--force", *NODES)
 
 
-@pytest.mark.thorough
 @pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")
 def test_a_project_on_its_own_network_needs_no_published_ports(docker: Daemon, origin: Path, tmp_path: Path) -> None:
     """The doctor connects to the addresses that the daemon reports, and finds a container that was stopped."""

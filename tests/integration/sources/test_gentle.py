@@ -52,7 +52,6 @@ def test_streams_that_change_during_the_pauses_cause_no_finding(start: Callable[
     assert done.status == 0
 
 
-@pytest.mark.thorough
 def test_a_server_that_hangs_costs_no_evidence_of_the_others(start: Callable[..., Lab]) -> None:
     lab = start()
     process = lab.nodes[2].pid

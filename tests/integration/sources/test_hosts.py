@@ -156,7 +156,6 @@ def test_rt003_fault_a_route_port_for_its_own_machine_alone(site: Site) -> None:
         asyncio.run(site.lab.restart_node("node2"))
 
 
-@pytest.mark.thorough
 def test_js006_fault_large_packets_are_lost(site: Site) -> None:
     """A tunnel to node3 drops packets above 1,400 bytes: routes open, but only small messages get through."""
     for other in ("node1", "node2"):

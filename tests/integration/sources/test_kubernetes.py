@@ -111,6 +111,7 @@ def run(kubernetes: Kubernetes, *arguments: str, environment: dict[str, str] | N
     )  # fmt: skip
 
 
+@pytest.mark.extended
 def test_nodes_are_found_and_asked_through_kubectl(
     kubernetes: Kubernetes, origin: Path, documented: Documented, tmp_path: Path
 ) -> None:
@@ -301,7 +302,6 @@ def test_nodes_in_pods_are_repaired_restarted_and_put_back(
     wait(lambda: call("ok-to-stop", "symphony-1", *access).status == 0, "a cluster in which a node can be stopped")
 
 
-@pytest.mark.thorough
 def test_pods_are_restarted_in_turn(kubernetes: Kubernetes, origin: Path, tmp_path: Path) -> None:
     """Without a command, each pod is deleted. With one it is stopped, and stays so until the command succeeds."""
     access = (f"--kubernetes={NAMESPACE}", "--timeout=20s", f"--creds={origin}/credentials/system.creds")
@@ -330,7 +330,7 @@ def test_pods_are_restarted_in_turn(kubernetes: Kubernetes, origin: Path, tmp_pa
     assert run(kubernetes, "--wait=2m", "--ignore=K8003", access[-1]).status == 0
 
 
-@pytest.mark.parametrize("by_hand", [False, pytest.param(True, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("by_hand", [False, True])
 def test_a_store_is_moved_while_its_pod_is_stopped(
     kubernetes: Kubernetes, origin: Path, tmp_path: Path, *, by_hand: bool
 ) -> None:
@@ -372,7 +372,6 @@ def test_a_store_is_moved_while_its_pod_is_stopped(
     assert call("run", "--wait=2m", "--ignore=K8003").status == 0
 
 
-@pytest.mark.thorough
 def test_a_pod_that_was_left_stopped_is_the_only_root_cause(kubernetes: Kubernetes, origin: Path) -> None:
     """Its server has another name than the pod, which only its log reveals."""
     access = (f"--kubernetes={NAMESPACE}", f"--creds={origin}/credentials/system.creds", "--ignore=K8003")
@@ -491,7 +490,6 @@ def deployment(node: Path, data: Path) -> dict[str, Any]:
     }  # fmt: skip
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(("fault", "code"), [("wizard-per-node", "ID004"), ("cluster-name", "RT001")])
 def test_pods_of_deployments_are_repaired(kubernetes: Kubernetes, tmp_path: Path, fault: str, code: str) -> None:
     """The first repair replaces stores on volumes, the second one restarts a pod. Each pod keeps its name."""
@@ -538,7 +536,6 @@ def test_pods_of_deployments_are_repaired(kubernetes: Kubernetes, tmp_path: Path
     assert configurations() & broken > repaired & broken, undone.out
 
 
-@pytest.mark.thorough
 def test_a_certificate_need_not_name_the_forwarded_address(kubernetes: Kubernetes, tmp_path: Path) -> None:
     """Its issuer is still verified."""
     lab = asyncio.run(Lab.create(tmp_path / "lab", nodes=1, tls=True))
@@ -618,7 +615,6 @@ def test_a_pod_without_a_shell_is_read_through_a_debug_pod(
     kubernetes.kubectl("delete", "namespace", "bare", "--wait=false")
 
 
-@pytest.mark.thorough
 def test_a_pod_in_a_restart_loop_is_read_and_repaired(kubernetes: Kubernetes, tmp_path: Path) -> None:
     """The cause is in nats.config on its claim."""
     lab = asyncio.run(Lab.create(tmp_path / "lab"))

@@ -294,7 +294,7 @@ def test_anonymous_bundles_name_neither_host_nor_user(remote: Host, tree: Path) 
 
 @pytest.mark.parametrize(
     "fault",
-    ["cluster-name", *(pytest.param(each, marks=pytest.mark.thorough) for each in ("missing-jwt", "config-drift"))],
+    ["cluster-name", "missing-jwt", "config-drift"],
 )
 def test_nodes_behind_ssh_are_repaired_restarted_and_put_back(
     fault: str, remote: Host, start: Callable[..., Lab]

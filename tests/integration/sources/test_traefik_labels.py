@@ -25,6 +25,7 @@ FIXTURES = Path(__file__).parents[3] / "fixtures" / "proxies" / "traefik-labels"
 _PATH = f"{os.environ.get('COMPOSE_PROGRAMS', '')}:{os.environ['PATH']}"
 PROGRAMS = {name: shutil.which(name, path=_PATH) for name in ("docker-compose", "traefik")}
 pytestmark = [
+    pytest.mark.cluster,
     pytest.mark.skipif(not CAN_RUN, reason=WHY),
     pytest.mark.skipif(not all(PROGRAMS.values()), reason="needs docker-compose and traefik (COMPOSE_PROGRAMS)"),
 ]

@@ -23,7 +23,6 @@ def test_the_faults_that_need_a_person_are_faults_of_the_lab() -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.thorough
 def test_separate_identities_become_one_and_an_undo_is_exact() -> None:
     """The wizard ran on every node: nothing is lost, and every file can be put back."""
     healing = heal(SCENARIOS["wizard-per-node"], undoes=True)

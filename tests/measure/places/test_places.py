@@ -12,6 +12,7 @@ from .trial import differences
 
 @pytest.mark.cluster
 @pytest.mark.skipif(not CAN_RUN or COMPOSE is None, reason=f"{WHY}, and docker-compose")
+@pytest.mark.extended
 def test_a_compose_project_has_the_findings_of_its_directories(tmp_path_factory: pytest.TempPathFactory) -> None:
     root = tmp_path_factory.mktemp("places")
     with daemon(root / "d", "--bridge=none") as docker:

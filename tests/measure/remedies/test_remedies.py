@@ -10,7 +10,7 @@ from .trial import attempt
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.parametrize("name", [*FAST[:2], *(pytest.param(each, marks=pytest.mark.thorough) for each in FAST[2:])])
+@pytest.mark.parametrize("name", FAST)
 def test_following_the_report_repairs_and_loses_nothing(name: str) -> None:
     outcome = attempt(SCENARIOS[name])
     assert not outcome.failures, "\n".join([*outcome.failures, *outcome.notes])
