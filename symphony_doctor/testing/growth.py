@@ -61,11 +61,14 @@ def instructions(work: Callable[[], T]) -> tuple[int, T]:
 
     def trace(frame: FrameType, event: str, _argument: object) -> Any:  # noqa: ANN401 - a trace function
         nonlocal count
-        frame.f_trace_opcodes, frame.f_trace_lines = True, False
+        # from Python 3.13 on, the first call of a function reports instructions only if f_trace is set before
+        frame.f_trace, frame.f_trace_opcodes, frame.f_trace_lines = trace, True, False
         count += event == "opcode"
         return trace
 
     before = sys.gettrace()
+    # Python 3.12 reports none unless a frame has asked for them before settrace
+    sys._getframe().f_trace_opcodes = True  # noqa: SLF001
     sys.settrace(trace)
     try:
         result = work()

@@ -123,3 +123,13 @@ def test_a_fault_of_all_accounts_or_streams_takes_no_more_work_for_each(
 
     # equal steps in size cost equal steps in work
     assert many - few <= 1.05 * (few - one)
+
+
+def test_the_first_call_of_a_function_counts_like_the_second() -> None:
+    def work() -> int:
+        total = 0
+        for number in range(100):
+            total += number
+        return total
+
+    assert instructions(work)[0] == instructions(work)[0] > 100
