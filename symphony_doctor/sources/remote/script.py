@@ -426,12 +426,13 @@ def _unpack(facts: HostFacts, asked: set[str], data: bytes) -> None:
         # one archive follows another where the names of the files are too many for one command line
         with tarfile.open(fileobj=io.BytesIO(data), mode="r:", ignore_zeros=True) as archive:
             for member in archive:
+                written = float(int(member.mtime))  # whole seconds, as for local files; BSD tar can send fractions
                 path, first = (f"/{name.lstrip('/')}" for name in (member.name, member.linkname))
                 found = archive.extractfile(member) if member.isreg() and path in asked else None
                 if found is not None and member.size <= FILE_LIMIT:
-                    facts.contents[path], facts.written[path] = found.read(), float(member.mtime)
+                    facts.contents[path], facts.written[path] = found.read(), written
                 elif member.islnk() and path in asked and first in facts.contents:
                     # one file under two names is sent once
-                    facts.contents[path], facts.written[path] = facts.contents[first], float(member.mtime)
+                    facts.contents[path], facts.written[path] = facts.contents[first], written
     except (tarfile.TarError, OSError, EOFError, ValueError, ArithmeticError, LookupError) as error:
         raise AnswerError(f"expected a tar archive: {error}") from None
