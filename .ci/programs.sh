@@ -21,10 +21,10 @@ from_conda_forge() {
         { rm -rf "${work:?}/$1" && not_installed "${*:2}: micromamba failed"; }
 }
 
-# build_nats FOLDER VERSION. Without inlining, there is a quarter less to compile
-build_nats() {
-    GOBIN="$work/$1" timeout 600 go install -gcflags=all=-l "github.com/nats-io/natscli/nats@v$2" >/dev/null 2>&1 ||
-        not_installed "the nats command line $2: go install failed"
+# from_go FOLDER PACKAGE. Without inlining, there is a quarter less to compile
+from_go() {
+    GOBIN="$work/$1" timeout 600 go install -gcflags=all=-l "github.com/nats-io/$2" >/dev/null 2>&1 ||
+        not_installed "$2: go install failed"
 }
 
 # Writes to $work/newest-python the path of the newest version in pyproject.toml that is here or can be installed
@@ -40,7 +40,7 @@ find_newest_python() {
 
 # install_programs STAGE
 install_programs() {
-    from_debian nginx libnginx-mod-stream haproxy openssh-client openssh-server sudo iproute2 zsh fish
+    from_debian nginx libnginx-mod-stream haproxy openssh-client openssh-server sudo iproute2 zsh fish libarchive-tools
     from_debian caddy
     from_debian systemd-container procps
     from_debian docker.io busybox-static containernetworking-plugins
@@ -48,8 +48,9 @@ install_programs() {
     test -n "${KUBERNETES_PROGRAMS:-}" || command -v kube-apiserver >/dev/null || from_conda_forge kubernetes kubernetes-server etcd
     if [ "$1" = thorough ]; then
         from_debian chromium
-        command -v nats >/dev/null || build_nats go 0.5.1
-        test -n "${OLDEST_NATS_CLI:-}" || build_nats go-oldest 0.2.2
+        command -v nats >/dev/null || from_go go natscli/nats@v0.5.1
+        command -v nsc >/dev/null || from_go go nsc/v2@v2.15.0
+        test -n "${OLDEST_NATS_CLI:-}" || from_go go-oldest natscli/nats@v0.2.2
     else
         find_newest_python
     fi
@@ -58,6 +59,6 @@ install_programs() {
 export_programs() {
     if [ -d "$work/kubernetes" ]; then export KUBERNETES_PROGRAMS="$work/kubernetes/bin"; fi
     if [ -d "$work/compose" ]; then export COMPOSE_PROGRAMS="$work/compose/bin"; fi
-    if [ -x "$work/go/nats" ]; then export PATH="$work/go:$PATH"; fi
+    if [ -d "$work/go" ]; then export PATH="$work/go:$PATH"; fi
     if [ -x "$work/go-oldest/nats" ]; then export OLDEST_NATS_CLI="$work/go-oldest/nats"; fi
 }

@@ -8,7 +8,7 @@ from symphony_doctor.lab.server import find_server
 
 from .nats_config import MEANT, judge_all
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 def test_the_reader_and_the_server_agree() -> None:

@@ -36,12 +36,14 @@ def test_no_value_of_a_public_style_is_reported(path: Path, tmp_path: Path) -> N
 
 @pytest.mark.cluster
 @pytest.mark.parametrize("path", FILES, ids=lambda path: f"{path.parent.name}/{path.stem}")
+@pytest.mark.extended
 def test_the_server_agrees_with_the_folder(path: Path, tmp_path: Path) -> None:
     refusal = server_refusal(find_server(), laid_out(path, tmp_path))
     assert (refusal is None) is (path.parent.name == "started"), refusal
 
 
 @pytest.mark.cluster
+@pytest.mark.extended
 def test_the_doctor_and_the_server_agree_on_generated_files() -> None:
     found = list(judge_all(find_server(), range(60)))
     assert [(each.text, each.server, each.doctor) for each in found if not each.agreed] == []

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--summary-file", type=Path, help="append the last lines of the run to this file")
+_FILE = os.environ.pop("SYMPHONY_DOCTOR_TESTS_SUMMARY", None)
+"""Gets these lines too, for the end of .ci/run. Workers, and runs of pytest inside a test, do not inherit it."""
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> Generator[None]:
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> Generator[None]:
     yield
     stats = terminalreporter.stats
     reports = [each for group in stats.values() for each in group]
@@ -23,10 +23,10 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     lines += _skipped(stats.get("skipped", []))
     for line in lines:
         terminalreporter.write_line(line)
-    if config.option.summary_file is not None and not hasattr(config, "workerinput"):
+    if _FILE:
         failed = [f"FAILED: {each.nodeid}" for kind in ("failed", "error") for each in stats.get(kind, ())]
         counts = f"{len(stats.get('passed', ()))} passed, {len(failed)} failed, {len(stats.get('skipped', ()))} skipped"
-        with config.option.summary_file.open("a") as file:
+        with Path(_FILE).open("a") as file:
             file.writelines(f"{line}\n" for line in (counts, *failed, *lines))
 
 

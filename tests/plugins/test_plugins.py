@@ -87,8 +87,9 @@ def test_each_test_has_one_stage(arguments: list[str], selected: list[str], tmp_
     assert re.findall(r"::test_(\w+)", " ".join(lines)) == selected, lines
 
 
-def test_the_last_lines_name_what_could_not_run(tmp_path: Path) -> None:
-    lines = run_suite(tmp_path, SKIPPED, "-n", "1", "--summary-file=summary.txt")
+def test_the_last_lines_name_what_could_not_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SYMPHONY_DOCTOR_TESTS_SUMMARY", "summary.txt")
+    lines = run_suite(tmp_path, SKIPPED, "-n", "1")
     expected = "NOT RUN: tests/integration/test_own.py (2): there is no Docker"
     assert lines[-2] == expected
     summary = (tmp_path / "summary.txt").read_text().splitlines()

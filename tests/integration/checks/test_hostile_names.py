@@ -190,6 +190,8 @@ class Shell:
                 "NOTES": str(self.notes),
                 "END": "\1",
                 "HOME": str(self.place),
+                # fish creates its own folders
+                **{f"XDG_{each}_HOME": str(self.place.with_name("fish")) for each in ("CONFIG", "DATA", "CACHE")},
             },
             cwd=self.place,
             capture_output=True,

@@ -20,7 +20,7 @@ from tests.unit.reports.hostile_report import evil
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")
+pytestmark = [pytest.mark.thorough, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
 
 # The page is in a frame of its own, which has the width of a window and the policy of the page.
 HARNESS = """<!DOCTYPE html>
