@@ -59,6 +59,7 @@ nav:
   - Limits: limits.md
   - Development:
       - Write a check: writing-a-check.md
+      - Tests and recordings: development/testing.md
       - Tests of the checks: proofs.md
       - Sources that disagree: development/believed.md
       - Observations on real servers: development/nats-observations.md
