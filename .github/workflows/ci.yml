@@ -1,4 +1,4 @@
-# Every pull request runs .ci/run: lint, types, the quick and extended tests, the documentation site and the benchmarks.
+# Every pull request runs .ci/run: lint, types, the quick and extended tests, the documentation site and the demo.
 name: CI
 
 on:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from itertools import groupby, islice
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,14 @@ from tests.plugins.live import is_live
 
 STAGES = ("quick", "extended", "thorough")
 _QUICK_FOLDERS = ("tests/unit/", "tests/recorded/")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """For ``-m quick``, skip files without such a test. Each worker would compile and import them."""
+    if config.option.markexpr != "quick" or not collection_path.match("test_*.py"):
+        return None
+    is_quick = any(collection_path.is_relative_to(config.rootpath / each) for each in _QUICK_FOLDERS)
+    return None if is_quick or "mark.quick" in collection_path.read_text(encoding="utf-8") else True
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -51,6 +51,7 @@ def fix(folders: list[Path], journal: Path) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
+@pytest.mark.thorough
 def test_killed_at_any_step_of_replacing_a_file(tmp_path: Path) -> None:
     folders = written(tmp_path)
     path = folders[1] / "symphony.config"

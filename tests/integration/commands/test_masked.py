@@ -198,6 +198,7 @@ def comparable(document: str) -> str:
     return "\n".join(sorted(re.split(r"[\n,;]\s*", FINGERPRINT.sub("secret", plain))))
 
 
+@pytest.mark.thorough
 def test_names_that_look_like_an_assignment_can_be_read(copied: Path) -> None:
     names = (
         *("token=orders2026", "password:hunter22x", "salt=abc", "KV_token=orders2025", "OBJ_secret=a1b2c3"),
@@ -217,6 +218,7 @@ def test_names_that_look_like_an_assignment_can_be_read(copied: Path) -> None:
     assert (status, output.splitlines()[1:]) == (0, ["no secrets found"])
 
 
+@pytest.mark.thorough
 def test_a_name_that_holds_a_secret_is_masked(copied: Path) -> None:
     with_password(copied, "hunter22x")
     with_stream(copied, "token=hunter22x")
@@ -224,6 +226,7 @@ def test_a_name_that_holds_a_secret_is_masked(copied: Path) -> None:
         assert "token=hunter22x" not in document, name
 
 
+@pytest.mark.thorough
 def test_other_names_that_look_like_something_stop_nothing(copied: Path) -> None:
     for name in (
         *("x:--u:pw1@h", "-----BEGIN RSA PRIVATE KEY-----", "eyJhbGciOiJub25lIn0", "SUAOKZNKOQGUVNI"),
