@@ -59,3 +59,9 @@ def test_healthy(recorded: Recording, name: str) -> None:
     done, size = recorded.diagnose(name), recorded.record["size"]
     assert [each["code"] for each in above_info(done.report)] == ([] if size % 2 else ["QU003"])
     assert (done.status, len(done.report["cluster"]["nodes"])) == (0, size)
+
+
+def test_a_single_copy_without_files_among_untidy_data() -> None:
+    """Its server lists the stream NOTES, and no sample has its directory."""
+    (finding,) = recording("kept/single-copy-without-files").diagnose("020").findings("JS002")
+    assert (finding["subject"]["name"], finding["nodes"]) == ("NOTES", ["node3"])
