@@ -15,10 +15,10 @@ from pathlib import Path
 from nats.aio.client import Client
 
 from benchmarks._paired import print_ratio, quartiles, ratios
+from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.scaling import is_settled, list_all
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.scaling import is_settled, list_all
 
 ROUNDS = 3
 STREAMS = 1000

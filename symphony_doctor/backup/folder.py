@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.atomic_files import synchronise
 from symphony_doctor.backup.digests import damage_of
 from symphony_doctor.backup.stream_copy import create, make_directory, write_file
 from symphony_doctor.formats.backup_manifest import (
@@ -32,7 +33,6 @@ from symphony_doctor.formats.backup_manifest import (
     read_manifest,
     write_manifest,
 )
-from symphony_doctor.remedies.files import synchronise
 from symphony_doctor.sources.backups import Backup, folders_in, read_backup, whole_backups
 
 _PROGRESS: Final = "progress.jsonl"

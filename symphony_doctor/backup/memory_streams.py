@@ -16,10 +16,10 @@ from typing import Any, BinaryIO, Final
 import nats.errors
 from nats.aio.client import Client
 
-from symphony_doctor.backup.stream_state import ELECTION, LiveStream
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import Entry, entries_of
-from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
+from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
+from symphony_doctor.jetstream.stream_state import ELECTION, LiveStream
 
 _NO_MESSAGE: Final = 10037
 _REQUESTS: Final = 64

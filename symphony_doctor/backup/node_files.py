@@ -11,12 +11,12 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from symphony_doctor.backup.stream_copy import write_file
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.formats.backup_manifest import NodeFile, SavedNode, safe_name
 from symphony_doctor.formats.nats.config import Map, Scalar, parse
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 
 Role = Literal["nats.config", "symphony.config", "include", "tls"]
 

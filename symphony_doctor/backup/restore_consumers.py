@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from nats.aio.client import Client
 
-from symphony_doctor.backup.restore_requests import Info, consumer_info, list_names
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
-from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
+from symphony_doctor.jetstream.restore_requests import Info, consumer_info, list_names
+from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
 from symphony_doctor.safety.ledger import ConsumerCopy, Position
 
 _ASSIGNED: Final = 20.0

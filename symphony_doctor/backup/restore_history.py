@@ -9,8 +9,8 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.backup.restore_origins import Key
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.journal import Entry, Journal
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.journal import Entry, Journal
 
 RESTORE: Final = "backup.restore"
 STREAM: Final = "backup.restore-stream"

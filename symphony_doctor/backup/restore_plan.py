@@ -19,12 +19,12 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import issued_at
+from symphony_doctor.jetstream.servers import StreamRecord
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import newest_token, operator_keys, system_account, trusted_signers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.remedies.jetstream_requests import StreamRecord
 from symphony_doctor.safety.room import Room
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.node.tokens import token_of

@@ -14,9 +14,9 @@ from typing import Final
 from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor.atomic_files import synchronise, write_all, writing
 from symphony_doctor.backup.restore_closing import for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.backup.restore_plan import Action, StreamStep, is_empty
-from symphony_doctor.backup.restore_requests import NO_STREAM, Info, stream_info
 from symphony_doctor.backup.saving import usable_space
 from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.errors import DoctorError
@@ -29,9 +29,9 @@ from symphony_doctor.formats.backup_manifest import (
     checksum_of,
     write_manifest,
 )
+from symphony_doctor.jetstream.restore_requests import NO_STREAM, Info, stream_info
+from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.remedies.files import synchronise, write_all, writing
-from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
 from symphony_doctor.sources.backups import reason_of
 
 _IN_FLIGHT: Final = 0.25

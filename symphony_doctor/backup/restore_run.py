@@ -27,20 +27,20 @@ from symphony_doctor.backup.restore_plan import (
     is_original,
 )
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, delete, make_way, reopen, save_replaced
-from symphony_doctor.backup.restore_requests import list_names
 from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
 from symphony_doctor.backup.saving import each_of
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
+from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.ledger import Ledger, Servers
+from symphony_doctor.jetstream.resolvers import push, read_copies
+from symphony_doctor.jetstream.restore_requests import list_names
+from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
-from symphony_doctor.remedies.ledger import Ledger, Servers
-from symphony_doctor.remedies.resolvers import push, read_copies
-from symphony_doctor.remedies.temporary_keys import AccountClients
 from symphony_doctor.safety.ledger import Kind, Record, settings_changed
 from symphony_doctor.sources.backups import Backup
 

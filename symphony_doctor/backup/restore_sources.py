@@ -17,8 +17,8 @@ from typing import Any, Final
 from nats.aio.client import Client
 
 from symphony_doctor.backup.restore_closing import Config
+from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
 
 _HEADER: Final = re.compile(rb"(?m)^Nats-Stream-Source: ?([^ ]+) (\d+) ([^ ]+) ([^ \r]+)(?: [^ \r]+( [^ \r]+)?)?\r$")
 _AT_ONCE: Final = 256

@@ -15,13 +15,13 @@ from symphony_doctor.backup.memory_streams import replay
 from symphony_doctor.backup.restore_closing import Config, for_restore, reopened
 from symphony_doctor.backup.restore_consumers import restore_consumers
 from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, backup_id
-from symphony_doctor.backup.restore_requests import Info, stream_info
 from symphony_doctor.backup.restore_room import consumer_replicas
 from symphony_doctor.formats.backup_manifest import SavedStream
-from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
-from symphony_doctor.remedies.scaling import is_settled, scale
-from symphony_doctor.remedies.stream_backup import send_archive, start_restore
+from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.restore_requests import Info, stream_info
+from symphony_doctor.jetstream.scaling import is_settled, scale
+from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
+from symphony_doctor.jetstream.stream_backup import send_archive, start_restore
 from symphony_doctor.safety.ledger import StreamCopy
 from symphony_doctor.sources.backups import Backup, reason_of
 

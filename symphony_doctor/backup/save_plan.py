@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.backup.folder import EarlierCopies
+from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.backup_manifest import Omission
 from symphony_doctor.model.cluster import Cluster
@@ -16,7 +17,6 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.remedies.access import RepairAccess
 
 Key = tuple[str, str]
 

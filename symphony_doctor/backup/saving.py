@@ -19,21 +19,21 @@ from symphony_doctor.backup.progress import Progress
 from symphony_doctor.backup.restore_closing import restoring
 from symphony_doctor.backup.save_plan import PlannedStream, SavePlan, is_definition
 from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
-from symphony_doctor.backup.stream_state import ELECTION, NOT_FOUND, LiveStream, read_pages, read_stream
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.node_shell import NodeFailed
+from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedStream, safe_name
 from symphony_doctor.formats.nats.jwt_change import issued_at, trusted_jwts
+from symphony_doctor.jetstream.resolvers import look_up
+from symphony_doctor.jetstream.servers import RequestFailed
+from symphony_doctor.jetstream.stream_state import ELECTION, NOT_FOUND, LiveStream, read_pages, read_stream
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operator_keys
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.words import first_few
-from symphony_doctor.remedies.access import RepairAccess
-from symphony_doctor.remedies.jetstream_requests import RequestFailed
-from symphony_doctor.remedies.node_shell import NodeFailed
-from symphony_doctor.remedies.resolvers import look_up
-from symphony_doctor.remedies.temporary_keys import AccountClients
 
 T = TypeVar("T")
 

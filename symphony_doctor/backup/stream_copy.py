@@ -16,13 +16,13 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.backup.memory_streams import read_messages, state_entries
-from symphony_doctor.backup.stream_state import LiveStream, read_stream
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats import stream_archive
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, chunks_of
-from symphony_doctor.remedies.jetstream_requests import RequestFailed
-from symphony_doctor.remedies.stream_backup import snapshot
+from symphony_doctor.jetstream.servers import RequestFailed
+from symphony_doctor.jetstream.stream_backup import snapshot
+from symphony_doctor.jetstream.stream_state import LiveStream, read_stream
 
 Advance = Callable[[int], None]
 

@@ -50,8 +50,8 @@ def report_crash(error: Exception, status: int, arguments: Sequence[str], invoca
     """Report an error in the doctor's own code, with the path of the crash log, and return the status."""
     import os
 
+    from symphony_doctor.changes.journal import default_directory
     from symphony_doctor.cli.crash import traceback_of, write_crash_log
-    from symphony_doctor.remedies.journal import default_directory
 
     if invocation.debug:
         sys.stderr.write(traceback_of(error, invocation))

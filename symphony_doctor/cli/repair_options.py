@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 
 import click
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.login import exposure_warnings
 from symphony_doctor.cli.service_option import by_name, service_option
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.sources.nats.credentials import creds_file
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -8,8 +8,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from symphony_doctor.changes.repair_options import DEFAULT_SERVICE
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.remedies.repair_options import DEFAULT_SERVICE
 
 _NAMED: Final = lazy_pattern(r"(?:([\w.-]+)=)?(.*)", re.DOTALL)
 

@@ -92,7 +92,7 @@ def save(
       symphony-doctor backup save /var/backups/symphony --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.workflows import backup_save
-    from symphony_doctor.workflows.repair import print_message
+    from symphony_doctor.workflows.fix import print_message
 
     encryption = _encryption(recipients, passphrase_file)
     access = {name: options.pop(name) for name in _ACCESS}
@@ -177,7 +177,7 @@ def verify(directory: Path | None, *, restore_test: bool, is_json: bool) -> int:
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
     lines, failed = [*verified_lines(backup, damaged)], False
     if restore_test and not damaged:
-        from symphony_doctor.workflows import restore_trial
+        from symphony_doctor.workflows import backup_trial as restore_trial
 
         trial = run_interruptible(restore_trial.restore_test(backup))
         document["restore_test"], failed = trial.document(), bool(trial.failed)

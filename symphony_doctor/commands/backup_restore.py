@@ -17,8 +17,8 @@ from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 
 if TYPE_CHECKING:
-    from symphony_doctor.remedies.journal import Journal
-    from symphony_doctor.workflows.restore import Dialogue
+    from symphony_doctor.changes.journal import Journal
+    from symphony_doctor.workflows.backup_restore import Dialogue
 
 _UNUSED: Final[dict[str, Any]] = {"offline": False, "debug_pods": None}
 
@@ -73,8 +73,8 @@ def restore(
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.backup.restore_plan import Selection
     from symphony_doctor.sources.backups import open_backup
-    from symphony_doctor.workflows import restore as workflow
-    from symphony_doctor.workflows.repair import with_absolute_paths
+    from symphony_doctor.workflows import backup_restore as workflow
+    from symphony_doctor.workflows.fix import with_absolute_paths
 
     evidence = {name: options.pop(name) for name in {*EVIDENCE} - {*_UNUSED}}
     request = with_absolute_paths(request_of(**evidence, **_UNUSED, load_balancers=(), logs=(), bundles=()))
@@ -122,11 +122,11 @@ def restore_node(
       symphony-doctor backup restore-node /mnt/backups node1 /opt/symphony
       symphony-doctor backup restore-node /mnt/backups node2 ssh://node2/opt/symphony --key age.key
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.remedies.node_shell import shell_of
+    from symphony_doctor.changes.node_shell import shell_of
     from symphony_doctor.sources.backups import open_backup
     from symphony_doctor.sources.node.directory import NodeDirectory
     from symphony_doctor.sources.remote.host import is_remote, parse
-    from symphony_doctor.workflows import restore as workflow
+    from symphony_doctor.workflows import backup_restore as workflow
 
     backup = open_backup(directory)
     try:
@@ -164,10 +164,10 @@ def _secret(key: Path | None, passphrase_file: Path | None, *, needs_key: bool) 
 
 
 def _output(directory: Path | None, *, is_json: bool) -> tuple[Journal, Dialogue]:
-    from symphony_doctor.remedies.journal import default_directory
+    from symphony_doctor.changes.journal import default_directory
+    from symphony_doctor.workflows.backup_restore import Dialogue
     from symphony_doctor.workflows.diagnose import new_secrets
-    from symphony_doctor.workflows.repair import open_journal, print_to_stderr
-    from symphony_doctor.workflows.restore import Dialogue
+    from symphony_doctor.workflows.fix import open_journal, print_to_stderr
 
     known = new_secrets()
     journal = open_journal((directory or default_directory(os.environ)).absolute(), known)

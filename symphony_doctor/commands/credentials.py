@@ -64,14 +64,14 @@ def command(
       symphony-doctor credentials --output monitoring.creds --expires 365d
       symphony-doctor credentials --repair
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.changes.journal import default_directory
+    from symphony_doctor.changes.repair_options import RepairOptions
     from symphony_doctor.formats.nats.jwt_make import credentials_file
     from symphony_doctor.formats.nats.seeds import make_user
-    from symphony_doctor.remedies.journal import default_directory
-    from symphony_doctor.remedies.repair_options import RepairOptions
     from symphony_doctor.sources.nats.own_users import READ_SUBJECTS, REPAIR_SUBJECTS
     from symphony_doctor.workflows.credentials import SignerSearch
     from symphony_doctor.workflows.diagnose import new_secrets
-    from symphony_doctor.workflows.repair import open_journal, print_message, with_absolute_paths
+    from symphony_doctor.workflows.fix import open_journal, print_message, with_absolute_paths
 
     path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
     _check_output(path, force=force)

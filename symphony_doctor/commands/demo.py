@@ -96,9 +96,9 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
 
 async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...], known: Secrets, seen: Diagnosis) -> bool:
     """Do as `fix --yes` with everybody's credentials, and restart where it says so; tell whether it did anything."""
-    from symphony_doctor.remedies.repair_options import RepairOptions
+    from symphony_doctor.changes.repair_options import RepairOptions
     from symphony_doctor.sources.nats.credentials import creds_file
-    from symphony_doctor.workflows.repair import RepairSetting, repair
+    from symphony_doctor.workflows.fix import RepairSetting, repair
 
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)

@@ -21,7 +21,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.repair import NotUndone
+from symphony_doctor.workflows.fix import NotUndone
 
 _SOURCES = (*EVIDENCE, "journal", "repair_creds", "temporary_keys", "yes", "services")
 
@@ -81,10 +81,10 @@ hide_options(command, "bundles", "watch", "every", "capture", "keep")
 @_JOURNAL
 def log(journal: Path | None) -> None:
     """List all planned, completed and interrupted steps, oldest first."""
+    from symphony_doctor.changes.journal import default_directory
     from symphony_doctor.remedies.history import history
-    from symphony_doctor.remedies.journal import default_directory
     from symphony_doctor.reports._words import one_line
-    from symphony_doctor.workflows.repair import open_journal
+    from symphony_doctor.workflows.fix import open_journal
 
     found = open_journal(journal or default_directory(os.environ), new_secrets())
     cluster = ""
@@ -100,10 +100,10 @@ def log(journal: Path | None) -> None:
 
 def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click hands them over
     """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps."""
+    from symphony_doctor.changes.journal import default_directory
     from symphony_doctor.remedies.history import choose_steps_to_undo, history, plan_of
-    from symphony_doctor.remedies.journal import default_directory
     from symphony_doctor.workflows.check_selection import providers
-    from symphony_doctor.workflows.repair import all_actions, open_journal, undo
+    from symphony_doctor.workflows.fix import all_actions, open_journal, undo
 
     known = new_secrets()
     journal = open_journal(options["journal"] or default_directory(os.environ), known)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from symphony_doctor.changes.repair_options import DEFAULT_SERVICE
 from symphony_doctor.cli.completion import complete_directory
 from symphony_doctor.cli.inventory import each_of, load_inventory, named_node
 from symphony_doctor.cli.options import DURATION
@@ -19,7 +20,6 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.remedies.repair_options import DEFAULT_SERVICE
 
 if TYPE_CHECKING:
     from symphony_doctor.secrets.redaction import Secrets
@@ -115,9 +115,9 @@ def command(
         ssh://node3/opt/symphony
       symphony-doctor join node1 node2 node3 --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.changes.journal import default_directory
+    from symphony_doctor.changes.node_shell import NodeShell
     from symphony_doctor.join.site import JoinAccess
-    from symphony_doctor.remedies.journal import default_directory
-    from symphony_doctor.remedies.node_shell import NodeShell
     from symphony_doctor.sources.nats.credentials import by_account, checked_tls, creds_file
     from symphony_doctor.workflows.diagnose import new_secrets
     from symphony_doctor.workflows.join import JoinRequest, Mode, join

@@ -79,8 +79,8 @@ def command(
     from symphony_doctor.reports.removal import Status, result_document, result_text
     from symphony_doctor.workflows.check_selection import load_checks, providers
     from symphony_doctor.workflows.diagnose import new_secrets
+    from symphony_doctor.workflows.fix import RepairSetting, print_message, with_absolute_paths
     from symphony_doctor.workflows.remove_node import NodeRemoval
-    from symphony_doctor.workflows.repair import RepairSetting, print_message, with_absolute_paths
 
     if not request.network or request.bundles:
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")

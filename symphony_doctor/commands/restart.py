@@ -88,9 +88,9 @@ def command(
     from symphony_doctor.safety.gate import Consent
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.diagnose import new_secrets
-    from symphony_doctor.workflows.repair import RepairSetting, print_message, with_absolute_paths
+    from symphony_doctor.workflows.fix import RepairSetting, print_message, with_absolute_paths
+    from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
     from symphony_doctor.workflows.restarter import WITHIN
-    from symphony_doctor.workflows.rolling_restart import RestartOptions, RollingRestart
 
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")

@@ -260,7 +260,7 @@ def command(
     known, problems, has_failed = new_secrets(), not_loaded(loaded), False
     run_checks = partial(diagnose_cluster, checks=checks, known=known, problems=problems)
     if fix:
-        from symphony_doctor.workflows.repair import RepairSetting, diagnose_and_repair
+        from symphony_doctor.workflows.fix import RepairSetting, diagnose_and_repair
 
         setting = RepairSetting(request, loaded.checks, known, providers(checks_directories))
         is_shown = format_ == "terminal" and output is None

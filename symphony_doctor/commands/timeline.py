@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from symphony_doctor.changes.journal import default_directory
 from symphony_doctor.cli.option_groups import GroupedCommand, hide_options
 from symphony_doctor.cli.options import DURATION
 from symphony_doctor.cli.request import evidence_options
@@ -18,7 +19,6 @@ from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.evidence import Missing, State
-from symphony_doctor.remedies.journal import default_directory
 from symphony_doctor.reports._words import ascii_only, one_line
 from symphony_doctor.reports.text.timeline import timeline_screen
 from symphony_doctor.reports.timeline_json import timeline_document

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import combinations
 
-from symphony_doctor.engine.episodes import timeline_of
 from symphony_doctor.engine.moments import moments_of
 from symphony_doctor.engine.placements import placements_of
 from symphony_doctor.engine.verified import verified_of
@@ -14,6 +13,7 @@ from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.jetstream import Replica
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
 from symphony_doctor.model.timeline import DAY, Timeline
+from symphony_doctor.timeline.episodes import timeline_of
 
 
 def overview_of(cluster: Cluster) -> Overview:

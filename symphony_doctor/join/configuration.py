@@ -13,6 +13,7 @@ from urllib.parse import quote
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import json_places
 from symphony_doctor.formats.json_edit import JsonEditError, replace_value
@@ -24,7 +25,6 @@ from symphony_doctor.formats.position import NOT_JSON, FormatError
 from symphony_doctor.join.nats_config import NodeNetwork, clustered_config, joining_config, with_host
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.identity import Flaw
-from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.safety.room import is_about_room
 from symphony_doctor.sources.task_group import TaskGroup
 

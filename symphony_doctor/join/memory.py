@@ -18,16 +18,16 @@ from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
 
-from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
-from symphony_doctor.remedies.jetstream_requests import (
+from symphony_doctor.jetstream.servers import (
     ConsumerRecord,
     RequestFailed,
     ServerState,
     StreamRecord,
     ask_jetstream,
 )
-from symphony_doctor.remedies.stream_backup import back_up, last_sequence, restore
+from symphony_doctor.jetstream.stream_backup import back_up, last_sequence, restore
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.safety.scaling import version_numbers
 
 _HELD: Final = "_symphony_doctor.held"

@@ -12,7 +12,10 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.jetstream.login import connect
+from symphony_doctor.jetstream.servers import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.configuration import NodeFiles, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
 from symphony_doctor.join.replicas import without_room
@@ -25,9 +28,6 @@ from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.remedies.jetstream_requests import ServerState, StreamRecord, read_all_streams, read_state
-from symphony_doctor.remedies.node_shell import NodeShell
-from symphony_doctor.remedies.step_io import connect
 from symphony_doctor.safety.only_copies import lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 from symphony_doctor.safety.preflight import NodeRoom, Room, StreamUse

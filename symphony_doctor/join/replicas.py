@@ -11,15 +11,15 @@ from typing import Final
 from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
+from symphony_doctor.jetstream.servers import StreamRecord
 from symphony_doctor.join.memory import stream_info
 from symphony_doctor.join.record import JoinRecord
 from symphony_doctor.join.site import Site, Tell, together, with_own_data
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
-from symphony_doctor.remedies import scaling
-from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.jetstream_requests import StreamRecord
-from symphony_doctor.remedies.ledger import Ledger, Servers, take_record
 from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 from symphony_doctor.safety.preflight import Change, Room, preflight
 

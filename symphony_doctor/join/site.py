@@ -12,7 +12,17 @@ import nats.errors
 from msgspec import Struct
 from nats.aio.client import Client
 
+from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.servers import (
+    RequestFailed,
+    ServerState,
+    StreamRecord,
+    ask_jetstream,
+    read_all_streams,
+    read_state,
+)
 from symphony_doctor.join.configuration import NodeFiles, PlannedNode
 from symphony_doctor.join.memory import (
     bring_back,
@@ -30,16 +40,6 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.remedies.account_logins import AccountLogins
-from symphony_doctor.remedies.jetstream_requests import (
-    RequestFailed,
-    ServerState,
-    StreamRecord,
-    ask_jetstream,
-    read_all_streams,
-    read_state,
-)
-from symphony_doctor.remedies.step_io import Endpoint, connect
 from symphony_doctor.safety.gate import Objection
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.credentials import Credentials, Tls

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
+from symphony_doctor.jetstream.servers import StreamRecord
 from symphony_doctor.join.configuration import NATS, PlannedNode
 from symphony_doctor.join.memory import create_again, stream_info
 from symphony_doctor.join.nats_config import without_tag
@@ -30,7 +31,6 @@ from symphony_doctor.join.state import (
     restore_missing,
     write_state,
 )
-from symphony_doctor.remedies.jetstream_requests import StreamRecord
 
 _STOP_ATTEMPTS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""

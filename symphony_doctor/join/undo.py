@@ -9,6 +9,9 @@ from typing import Final
 
 from nats.aio.client import Client
 
+from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
+from symphony_doctor.jetstream.servers import StreamRecord, ask_jetstream, read_state, read_streams
 from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.join.record import Phase
@@ -26,9 +29,6 @@ from symphony_doctor.join.state import read_metafiles, restore_missing
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.model.words import plural
-from symphony_doctor.remedies import scaling
-from symphony_doctor.remedies.jetstream_requests import StreamRecord, ask_jetstream, read_state, read_streams
-from symphony_doctor.remedies.ledger import Ledger, read_full, take_record
 from symphony_doctor.safety.ledger import Record
 
 REMOVAL: Final = "To remove a node, run `symphony-doctor remove-node NODE`"

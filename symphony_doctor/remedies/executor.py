@@ -18,7 +18,18 @@ from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.access import LIFETIME, RepairAccess, endpoints_of, log_in
+from symphony_doctor.changes.journal import Entry, Journal
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.remote_lock import locked_remotely
+from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError, JournalError
+from symphony_doctor.jetstream import ledger
+from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.login import connect
+from symphony_doctor.jetstream.scaling import AT_ONCE
 from symphony_doctor.model.action import (
     PROCEDURE,
     Access,
@@ -31,24 +42,13 @@ from symphony_doctor.model.action import (
     Step,
 )
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies import ledger
-from symphony_doctor.remedies.access import LIFETIME, RepairAccess, log_in
-from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.journal import Entry, Journal
-from symphony_doctor.remedies.lock import locked
-from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
-from symphony_doctor.remedies.remote_lock import locked_remotely
-from symphony_doctor.remedies.scaling import AT_ONCE
 from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
-from symphony_doctor.remedies.step_io import Compose, Endpoint, StepIO, connect
-from symphony_doctor.remedies.temporary_keys import TemporaryKeys
+from symphony_doctor.remedies.step_io import Compose, StepIO
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.deadline import pause_after
 
@@ -584,20 +584,6 @@ def step_of(entry: Entry) -> Step:
     """Rebuild a step from a journal entry, with the fields that an undo needs."""
     access = Access(entry.access["account"], tuple(entry.access["publish"])) if entry.access else None
     return Step(entry.action, tuple(entry.parameters.items()), entry.title, entry.where, (), Risk.SAFE, access)
-
-
-def endpoints_of(cluster: Cluster, repair_access: RepairAccess) -> list[Endpoint]:
-    """Return the client addresses of the servers that are up, with their TLS settings."""
-    endpoints = []
-    for node in cluster.nodes:
-        if node.is_up and node.client_url is not None:
-            greeting = node.greeting.value if isinstance(node.greeting, Seen) else None
-            wanted = greeting is not None and greeting.tls_required
-            first = greeting is not None and greeting.tls_first
-            url, pod = node.client_url, repair_access.pods.get(node.name)
-            tls = repair_access.tls if pod is None else replace(repair_access.tls, forwarded=frozenset({url}))
-            endpoints.append(Endpoint(url, tls.context(url) if wanted else None, first, pod))
-    return endpoints
 
 
 @asynccontextmanager

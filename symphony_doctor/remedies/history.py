@@ -8,11 +8,11 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from symphony_doctor.atomic_files import digest, read
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.journal import Entry, last_of_each
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.files import digest, read
-from symphony_doctor.remedies.journal import Entry, last_of_each
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import is_container, parse_container
 from symphony_doctor.sources.remote.host import parse, split_location

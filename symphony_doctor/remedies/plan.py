@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess, missing_credentials
 from symphony_doctor.model.action import PROCEDURE, Action, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -15,7 +16,6 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.plan import DeclinedStep, Plan, PlannedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, Edit
-from symphony_doctor.remedies.access import RepairAccess, missing_credentials
 from symphony_doctor.remedies.actions.procedure import is_procedure, parameters_of
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Change, Room, preflight

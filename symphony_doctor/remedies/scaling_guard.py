@@ -9,10 +9,10 @@ from contextlib import suppress
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.ledger import Ledger, record_stream
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.scaling_mark import mark_of
-from symphony_doctor.remedies import scaling
-from symphony_doctor.remedies.ledger import Ledger, record_stream
 from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 
 _CURED_BY_FEWER_REPLICAS = frozenset({Kind.FULL, Kind.MESSAGES, Kind.POSITION})

@@ -17,6 +17,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor import atomic_files as files
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.access import RepairAccess, endpoints_of, temporary_user
+from symphony_doctor.changes.journal import Entry, Journal
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import KEY_TAG, Jwt
 from symphony_doctor.formats.nats.jwt_change import (
@@ -30,16 +34,12 @@ from symphony_doctor.formats.nats.jwt_change import (
     with_entries,
 )
 from symphony_doctor.formats.nats.seeds import derived_seed, seeds_in
+from symphony_doctor.jetstream import resolvers
+from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account, trusted_signers
-from symphony_doctor.remedies import files, resolvers
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.access import RepairAccess, temporary_user
-from symphony_doctor.remedies.executor import endpoints_of
-from symphony_doctor.remedies.journal import Entry, Journal
-from symphony_doctor.remedies.step_io import Endpoint, connect
 from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.system-key"

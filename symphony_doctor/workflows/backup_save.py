@@ -26,29 +26,28 @@ from symphony_doctor.backup.save_plan import SavePlan, plan_save
 from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_lines, summary, warning_lines
 from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accounts, usable_space
 from symphony_doctor.backup.stream_copy import make_directory, write_file
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.access import RepairAccess, endpoints_of, log_in, missing_credentials
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.output import is_screen
 from symphony_doctor.console.prompts import confirm
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedIdentity
+from symphony_doctor.jetstream.login import connect
+from symphony_doctor.jetstream.resolvers import SUBJECTS
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.access import RepairAccess, log_in, missing_credentials
-from symphony_doctor.remedies.executor import endpoints_of
-from symphony_doctor.remedies.lock import locked
-from symphony_doctor.remedies.repair_options import RepairOptions
-from symphony_doctor.remedies.resolvers import SUBJECTS
-from symphony_doctor.remedies.step_io import connect
-from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.fix import cluster_title, open_journal, with_absolute_paths
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair import cluster_title, open_journal, with_absolute_paths
 from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
 
 ACTION: Final = "backup.save"

@@ -34,6 +34,7 @@ from symphony_doctor.bundles.manifest import (
 from symphony_doctor.bundles.mask_report import mask_report
 from symphony_doctor.bundles.readable_files import node_folders, readable_files, server_folders
 from symphony_doctor.bundles.write import clean, complete, fit, pack
+from symphony_doctor.changes.journal import default_directory
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import os_error_message, replace_file
 from symphony_doctor.engine.diagnose import coverage, diagnose
@@ -46,7 +47,6 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.judging import Judging
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.report import Report
-from symphony_doctor.remedies.journal import default_directory
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports._summary import lacking_lines
 from symphony_doctor.reports._words import listing

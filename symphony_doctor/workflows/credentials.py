@@ -12,6 +12,12 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.access import RepairAccess, endpoints_of, temporary_user
+from symphony_doctor.changes.journal import Entry, Journal, last_of_each
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.join.text import wrapped
@@ -19,14 +25,7 @@ from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.remedies import journal as journals
 from symphony_doctor.remedies import system_key
-from symphony_doctor.remedies.access import RepairAccess, temporary_user
-from symphony_doctor.remedies.executor import endpoints_of
-from symphony_doctor.remedies.journal import Entry, Journal, last_of_each
-from symphony_doctor.remedies.lock import locked
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
-from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.system_key import SystemKey
 from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.safety.gate import Gate, Ground
@@ -36,10 +35,10 @@ from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
+from symphony_doctor.workflows.fix import cluster_title
+from symphony_doctor.workflows.fix_restarts import caught_up
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair import cluster_title
 from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
-from symphony_doctor.workflows.restart import caught_up
 
 _STARTS_WITHIN: Final = 180.0
 

@@ -10,6 +10,8 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.join.configuration import PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled
@@ -32,8 +34,6 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.words import first_few
-from symphony_doctor.remedies.lock import locked
-from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.safety.preflight import Room
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import server_address

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.remedies.node_shell import NodeShell
-from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.request import Request

@@ -13,6 +13,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox
@@ -29,8 +31,6 @@ from symphony_doctor.probe import bucket as buckets
 from symphony_doctor.probe.login import Logins, further_servers, public_addresses
 from symphony_doctor.probe.oidc import discover_providers
 from symphony_doctor.probe.steps import Prober, with_rejected_user
-from symphony_doctor.remedies.access import RepairAccess
-from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.own_users import LIFETIME, USER_INFO

@@ -15,23 +15,23 @@ from typing import Final
 from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.access import RepairAccess, missing_credentials
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
+from symphony_doctor.changes.remote_lock import locked_remotely
+from symphony_doctor.changes.removal_journal import RemovalJournal
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.retirement import retire
+from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.access import RepairAccess, missing_credentials
 from symphony_doctor.remedies.actions import config, meta
-from symphony_doctor.remedies.lock import locked
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
-from symphony_doctor.remedies.remote_lock import locked_remotely
-from symphony_doctor.remedies.removal_journal import RemovalJournal
-from symphony_doctor.remedies.repair_options import RepairOptions
-from symphony_doctor.remedies.retirement import retire
 from symphony_doctor.remedies.step_io import StepIO
-from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text, restore_advice
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.ledger import Record
@@ -46,9 +46,9 @@ from symphony_doctor.safety.removal import (
     is_known,
     plan_removal,
 )
+from symphony_doctor.workflows.fix import RepairSetting, cluster_title, journal_of, restarter_of
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.remove_node_streams import FAILURES, StreamWork
-from symphony_doctor.workflows.repair import RepairSetting, cluster_title, journal_of, restarter_of
 from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
 from symphony_doctor.workflows.restarter import Phase, Restarter
 

@@ -12,19 +12,18 @@ from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor.changes.access import endpoints_of, log_in
+from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.jetstream import ledger, moving, scaling
+from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.ledger import Ledger, Servers
+from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.scaling_mark import without_mark
-from symphony_doctor.remedies import ledger, moving, scaling
-from symphony_doctor.remedies.access import log_in
-from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.executor import endpoints_of
-from symphony_doctor.remedies.ledger import Ledger, Servers
 from symphony_doctor.remedies.scaling_guard import ScalingGuard
-from symphony_doctor.remedies.step_io import Endpoint, connect
-from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.safety.ledger import Record, StreamCopy
 from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatment
 

@@ -8,14 +8,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess, log_in
+from symphony_doctor.changes.node_shell import NodeShell, shell_of
+from symphony_doctor.changes.repair_options import DEFAULT_SERVICE, RepairOptions
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.remedies.access import RepairAccess, log_in
 from symphony_doctor.remedies.actions._words import location_of
-from symphony_doctor.remedies.node_shell import NodeShell, shell_of
-from symphony_doctor.remedies.repair_options import DEFAULT_SERVICE, RepairOptions
 from symphony_doctor.sources.nats.credentials import Credentials, by_account
 from symphony_doctor.sources.nats.own_users import REPAIR_SUBJECTS
 from symphony_doctor.sources.node.directory import NodeDirectory

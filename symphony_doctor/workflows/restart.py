@@ -1,149 +1,348 @@
-"""Restarts that complete a repair: one node at a time, while the others keep the quorum and no data is lost."""
+"""The command ``restart``: choose the nodes, show what it costs, ask, and restart them under the locks."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation
-from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
-from symphony_doctor.model.report import Report
-from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
-from symphony_doctor.remedies.node_shell import NodeShell
-from symphony_doctor.reports._words import listing
-from symphony_doctor.reports.plan import PlannedRestart
-from symphony_doctor.safety.gate import Gate
-from symphony_doctor.steps.earlier_commands import typed
-from symphony_doctor.workflows.restarter import Diagnoser, LeaderMover, Restarter, RestartFailed, Tell
+from symphony_doctor.changes.journal import Journal
+from symphony_doctor.changes.leaders import meta_leader
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.remote_lock import locked_remotely
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.restart_record import RestartRecord, open_record
+from symphony_doctor.errors import UsageError
+from symphony_doctor.join.text import wrapped
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import Operation, confirmation
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.reports._words import listing, one_line
+from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
+from symphony_doctor.safety.recovery import server_id
+from symphony_doctor.workflows.fix import RepairSetting, cluster_title, journal_of, remove_left_keys, restarter_of
+from symphony_doctor.workflows.restarter import Phase, RestartFailed, Tell, in_order, operation_for
+
+FAILED, INCOMPLETE = 1, 3
+
+_ELECTIONS: Final = 60.0
+"""Seconds for which the gate waits for leaders: a refusal halfway costs more than the wait."""
+
+_MOST_LOSSES: Final = 20
+_CREDENTIALS: Final = "Run `symphony-doctor credentials` once, and then this command again."
+_DIAGNOSE: Final = "Run `symphony-doctor run` to find the cause."
+_REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
 
 
-def due(
-    report: Report,
-    outcomes: Iterable[Outcome],
-    failed_restarts: Collection[tuple[str, str]] = (),
-    ignored: Collection[str] = (),
-) -> dict[str, Operation]:
-    """Return the nodes that a start or restart repairs, those to be started first.
+class RestartOptions(Struct, frozen=True):
+    """The options of ``restart``. Without ``names``, all nodes are meant. ``within`` is in seconds."""
 
-    These are the nodes of root findings whose first remedy is nothing else, and of files that a repair has written.
-    ``failed_restarts`` are findings that a restart of a node did not repair. The checks and findings in ``ignored``
-    cause no restart.
-    """
-    found: dict[str, Operation] = {}
-    for item in report.roots:
-        if item.severity > Severity.INFO and item.finding.remedies and not {item.code, item.id} & {*ignored}:
-            services = restarts_of(item.finding.remedies[0].procedure)
-            found = {name: each for name, each in services.items() if (item.id, name) not in failed_restarts} | found
-    found = dict.fromkeys(with_new_files(outcomes), Operation.RESTART) | found
-    return dict(sorted(found.items(), key=lambda each: (each[1] is not Operation.START, each[0])))
+    names: tuple[str, ...]
+    command: str
+    consent: Consent
+    within: float
+    resumes: bool
 
 
-def with_new_files(outcomes: Iterable[Outcome]) -> set[str]:
-    """Return the nodes for which repairs have written files that take effect at a restart.
+class State(StrEnum):
+    """The state of a node in the result."""
 
-    A finding that only the file shows is gone at once, although the server still runs with the former file.
-    """
-    made = (each.planned.step for each in outcomes if each.verdict in {Verdict.WRITTEN, Verdict.FIXED})
-    return {each.node for step in made if step.waits for each in typed(step.afterwards) if each.node}
-
-
-def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
-    """Return the nodes that steps start or restart, up to the first step that needs a person."""
-    found: dict[str, Operation] = {}
-    inspected: set[str | None] = set()
-    for step in steps:
-        if step.operation is Operation.RESTART and not inspected.isdisjoint((step.node, None)):
-            # before it, a person does what the title says, such as installing a certificate
-            break
-        if step.operation in {Operation.START, Operation.RESTART} and step.node is not None:
-            found[step.node] = step.operation
-        elif step.only_reads:
-            inspected.add(step.node)
-        elif not isinstance(step, Wait | OkToStop):
-            break
-    return found
+    PLANNED = "planned"
+    RESTARTED = "restarted"
+    SKIPPED = "skipped"
+    """an earlier call has restarted it"""
+    REFUSED = "refused"
+    FAILED = "failed"
+    UNREACHABLE = "unreachable"
 
 
-def obstacle(gate: Gate, name: str, operation: Operation) -> str:
-    """Return why the doctor must not start or restart a node now; empty if it may."""
-    return next((each.sentence for each in gate.objections((name,), operation)), "")
+class NodeResult(Struct):
+    """A node in the output of ``--json``. ``commands`` control its service, ``objections`` are those of the gate."""
+
+    name: str
+    state: State
+    version_before: str | None
+    version: str | None
+    commands: tuple[str, ...] = ()
+    objections: tuple[str, ...] = ()
 
 
-def planned_restarts(
-    shells: Mapping[str, NodeShell], steps: Iterable[PlannedStep], seen: tuple[Report, Cluster]
-) -> tuple[PlannedRestart, ...]:
-    """Return the nodes that are started or restarted once some steps are done, as ``restart_nodes`` does it."""
-    report, cluster = seen
-    every = tuple(steps)
-    # what these repair needs no restart any more
-    repaired = {each.finding for each in every if not each.step.waits}
-    left = replace(report, findings=tuple(each for each in report.findings if each.id not in repaired))
-    found = []
-    for name, operation in due(left, (Outcome(each, Verdict.WRITTEN, "") for each in every)).items():
-        commands = shells[name].control_commands(operation) if name in shells else ()
-        found.append(
-            PlannedRestart(name, "; ".join(commands), obstacle(Gate(cluster, is_preview=True), name, operation))
+class Result(Struct):
+    """The output of ``--json``. ``message`` is the last one that a person sees."""
+
+    status: int
+    dry_run: bool
+    message: str
+    nodes: list[NodeResult]
+
+
+class RollingRestart:
+    """One call of ``restart``. ``agrees`` confirms the plan, ``agrees_to_loss`` the loss of a node's memory."""
+
+    def __init__(
+        self,
+        setting: RepairSetting,
+        repair_options: RepairOptions,
+        options: RestartOptions,
+        tell: Tell,
+        agrees: Callable[[str], bool],
+        agrees_to_loss: Callable[[str], bool],
+    ) -> None:
+        self._setting, self._repair_options, self._options = setting, repair_options, options
+        self._tell, self._agrees, self._agrees_to_loss = tell, agrees, agrees_to_loss
+        self._journal = journal_of(repair_options, setting)
+        self._restarter = restarter_of(setting, repair_options, tell)
+        self._restarter.consent, self._restarter.within = options.consent, options.within
+        self._restarter.elections = min(options.within, _ELECTIONS)
+        self._nodes: dict[str, NodeResult] = {}
+
+    async def run(self) -> Result:
+        """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
+        restarter, options = self._restarter, self._options
+        _, cluster = await restarter.diagnose()
+        shells = restarter.shells(cluster)
+        names = _chosen(cluster, shells, options)
+        record = self._record(cluster, names)
+        begun = {name for name in names if _has_begun(record, cluster, name, options.command)}
+        done = {name for name, each in record.last.items() if each.phase == Phase.DONE and _is_up(cluster, name)}
+        left = in_order(cluster, (name for name in names if name not in done), begun)
+        others = [] if options.names else [node.name for node in cluster.nodes if node.name not in shells]
+        for name in (*sorted(done), *left, *others):
+            state = State.SKIPPED if name in done else State.PLANNED if name in left else State.UNREACHABLE
+            self._nodes[name] = NodeResult(name, state, _version(cluster, name), None)
+        for name in left:
+            self._nodes[name].commands = _commands(shells[name], cluster, options.command, has_begun=name in begun)
+        objections = await self._objections(left, begun)
+        self._show(shells, objections, self._notes(record, begun - done))
+        if refusal := self._refusal(objections):
+            return self._result(FAILED, f"{refusal}Nothing was changed.")
+        if self._repair_options.dry_run:
+            return self._result(0, "Dry run: nothing was changed.")
+        if not self._confirmed(objections):
+            return self._result(FAILED, "Nothing was changed.")
+        self._journal.prepare()
+        await remove_left_keys(self._setting, self._repair_options, cluster, self._tell)
+        async with _locked(self._journal, (each for each in shells.values() if _is_up(cluster, each.name))):
+            if self._record(cluster, names).last != record.last:
+                raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
+            return await self._restart(record, left, begun)
+
+    def _record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
+        return open_record(
+            self._journal,
+            names,
+            self._options.command,
+            cluster=cluster_title(cluster),
+            identity=system_account(cluster) or cluster.name,
+            now=time.time(),
+            resumes=self._options.resumes,
         )
-    return tuple(found)
 
+    async def _objections(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
+        """Return all objections to each node now, so that a refusal comes before the first restart.
 
-async def restart_nodes(
-    shells: Mapping[str, NodeShell],
-    outcomes: tuple[Outcome, ...],
-    seen: tuple[Report, Cluster],
-    rediagnose: Diagnoser,
-    agree: Callable[[str], bool],
-    tell: Tell,
-    failed_restarts: Collection[tuple[str, str]] = (),
-    ignored: Collection[str] = (),
-    mover: LeaderMover | None = None,
-) -> frozenset[str]:
-    """Start or restart the nodes that need it, and return them.
+        While an earlier node is down or catches up, only the losses of the later ones can be known.
+        """
+        restarter, found = self._restarter, dict[str, tuple[Objection, ...]]()
+        is_whole = True
+        for name in names:
+            node = restarter.cluster.node(name) or Node(name)
+            operation = operation_for(node, "" if name in begun else self._options.command)
+            if name in begun and node.is_up:
+                found[name] = ()
+            else:
+                if is_whole:
+                    await restarter.gate(name, operation)
+                every = Gate(restarter.cluster).objections((name,), operation)
+                found[name] = tuple(each for each in every if is_whole or each.ground is Ground.MEMORY)
+            is_whole &= node.is_up and name not in begun
+        return found
 
-    After each node the cluster is diagnosed again: it must be healthy before the next one, and may not need it then.
-    ``shells`` are the nodes whose services can be controlled from here, ``seen`` the cluster after the repairs.
-    """
-    report, cluster = seen
-    wanted = due(report, outcomes, failed_restarts, ignored)
-    reachable = [name for name in wanted if name in shells]
-    if missing := [name for name in wanted if name not in shells]:
-        is_unknown = any(node.directory is None for node in cluster.nodes if node.name in missing)
-        tell(f"Restart {listing(missing)} by hand{'. Use --node to let the doctor do this' if is_unknown else ''}")
-    if not reachable or not agree(f"Restart Symphony on {listing(reachable)}, one node at a time?"):
-        return frozenset()
-    restarter = Restarter(lambda _: shells, rediagnose, tell, mover=mover)
-    restarter.seen = seen
-    done: set[str] = set()
-    restarted: set[str] = set()
-    while left := {
-        name: each
-        for name, each in due(restarter.seen[0], outcomes, failed_restarts, ignored).items()
-        if name in shells.keys() - done
-    }:
-        name, operation = next(iter(left.items()))
-        done.add(name)
-        if why := await restarter.prepare(name, operation):
-            tell(f"{name} was not restarted: {why}")
-            continue
-        restarted.add(name)
-        before = restarter.seen
+    def _open(self, consent: Consent, name: str, objections: Iterable[Objection]) -> list[Objection]:
+        stop = Gate(self._restarter.cluster).stopping((name,))
+        return [each for each in objections if not consent.covers(each, stop)]
+
+    def _show(
+        self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], notes: Iterable[str]
+    ) -> None:
+        shown: set[Objection] = set()
+        cluster = self._restarter.cluster
+        leader, lines = meta_leader(cluster), [f"Restart {plural(len(objections), 'node')}, one at a time:"]
+        for at, (name, found) in enumerate(objections.items(), 1):
+            roles = ["meta leader"] * (name == leader) + ["down"] * (not _is_up(cluster, name))
+            host = f" on {shells[name].control_host}" if shells[name].control_host else ""
+            remark = f" ({', '.join(roles)})" if roles else ""
+            lines.append(f"  {at}. {one_line(name + remark + host)}")
+            lines += (f"     $ {one_line(each)}" for each in self._nodes[name].commands)
+            self._nodes[name].objections = tuple(each.sentence for each in found)
+            for each in (each for each in found if each not in shown or each.ground is not Ground.UNKNOWN):
+                shown.add(each)
+                most = _MOST_LOSSES if each.ground is Ground.MEMORY else 3
+                reason = f"{each.text}: {first_few(each.items, most)}" if each.items else each.text
+                lines += wrapped(f"{one_line(reason)}.", "     ")
+        self._tell("\n".join((*lines, *(line for each in notes for line in wrapped(one_line(each))))))
+
+    def _notes(self, record: RestartRecord, begun: set[str]) -> Iterator[str]:
+        cluster = self._restarter.cluster
+        if skipped := self._in_state(State.SKIPPED):
+            at = max(record.last[name].at for name in skipped)
+            yield f"An earlier call has restarted {listing(skipped)} ({at}). Use --no-resume to repeat that."
+        if begun:
+            ran = " and run the command" if self._options.command else ""
+            yield f"An earlier call has stopped {listing(sorted(begun))}{ran}. Use --no-resume to repeat that."
+        if unreachable := self._in_state(State.UNREACHABLE):
+            yield f"{listing(unreachable)} cannot be restarted from here. {_REACH}."
+        if cluster.size == 1:
+            yield "Symphony is unavailable while its only node restarts."
+        elif _is_blind(cluster):
+            yield "Without the system account, the meta leader is unknown, and only leaders report on replicas."
+
+    def _refusal(self, objections: Mapping[str, Sequence[Objection]]) -> str:
+        """Return the lines on what prevents the plan, and how to go on; empty if at most a loss must be confirmed."""
+        given = replace(self._options.consent, losses=frozenset(objections))
+        lines: dict[str, None] = {}
+        for name, found in objections.items():
+            left = self._open(given, name, found)
+            # all else follows from a lost quorum
+            for each in [each for each in left if each.ground is Ground.QUORUM] or left:
+                self._nodes[name].state = State.REFUSED
+                if not self._open(replace(given, pauses=True), name, (each,)):
+                    lines["Scale the streams and consumers above to 3 replicas, or use --allow-pause."] = None
+                elif not self._open(replace(given, unknown=True), name, (each,)):
+                    lines[_CREDENTIALS if _is_blind(self._restarter.cluster) else _DIAGNOSE] = None
+                    lines["Or use --allow-unknown: streams may then pause, or lose data in memory."] = None
+                elif each.advice:
+                    lines[f"{each.advice}."] = None
+        refused = self._in_state(State.REFUSED)
+        return "\n".join((f"{listing(refused)} must not be restarted now.", *lines, "")) if refused else ""
+
+    def _confirmed(self, objections: Mapping[str, Sequence[Objection]]) -> bool:
+        consent = self._options.consent
+        for name, found in objections.items():
+            if self._open(consent, name, found):
+                if not self._agrees_to_loss(name):
+                    self._nodes[name].state = State.REFUSED
+                    self._tell(f"The restart of {name} loses data. To confirm it, use {confirmation(name)}")
+                consent = replace(consent, losses=consent.losses | {name})
+        self._restarter.consent = consent
+        return not self._in_state(State.REFUSED) and self._agrees("Apply this plan?")
+
+    async def _restart(self, record: RestartRecord, left: Sequence[str], begun: set[str]) -> Result:
+        restarter = self._restarter
+
+        def note(name: str, phase: Phase) -> None:
+            record.note(name, phase, server_id(restarter.cluster, name) if phase is Phase.STOPPING else "")
+            if phase is Phase.DONE:
+                self._nodes[name].state = State.RESTARTED
+
+        restarter.note = note
+        record.begin(left)
         try:
-            await restarter.control(name, operation)
-            # a node that was down uncovers faults of those that still are: these are no reason to leave them down
-            await restarter.recover(name, before, is_up_enough=operation is Operation.START, is_repair=True)
+            await restarter.in_turn(left, self._options.command, begun=begun)
         except RestartFailed as error:
-            tell(f"{error}\nThe other nodes were not restarted")
-            break
-    return frozenset(restarted)
+            self._nodes[restarter.current].state = State.FAILED
+            record.fail(restarter.current, str(error))
+            rest = self._in_state(State.PLANNED)
+            untouched = f"Not restarted: {listing(rest)}. " if rest else ""
+            return self._result(FAILED, f"{error}\n{untouched}Run the same command again to continue.")
+        return self._summary()
+
+    def _summary(self) -> Result:
+        cluster, restarted = self._restarter.cluster, self._in_state(State.RESTARTED)
+        versions = sorted({version for node in cluster.nodes if (version := _version(cluster, node.name))})
+        text = f"Restarted {listing(restarted)}." + (f" The servers run {listing(versions)}." if versions else "")
+        if unreachable := self._in_state(State.UNREACHABLE):
+            return self._result(INCOMPLETE, f"{text}\nNot restarted: {listing(unreachable)}.")
+        return self._result(0, text)
+
+    def _in_state(self, state: State) -> list[str]:
+        return [name for name, each in self._nodes.items() if each.state is state]
+
+    def _result(self, status: int, message: str) -> Result:
+        for name, each in self._nodes.items():
+            each.version = _version(self._restarter.cluster, name)
+        return Result(status, self._repair_options.dry_run, message, list(self._nodes.values()))
 
 
-async def caught_up(rediagnose: Diagnoser, name: str) -> bool:
-    """Wait until a node that was restarted is healthy, for some minutes at most; tell whether it is."""
-    restarter = Restarter(lambda _: {}, rediagnose, lambda _: None)
-    try:
-        return await restarter.recover(name, await restarter.diagnose(), is_repair=True)
-    except RestartFailed:
+def _chosen(cluster: Cluster, shells: Mapping[str, NodeShell], options: RestartOptions) -> list[str]:
+    """Return the nodes to restart. Raises ``UsageError`` if a named one cannot be controlled, or none at all."""
+    for name in options.names:
+        if cluster.node(name) is None:
+            nodes = ", ".join(node.name for node in cluster.nodes) or "none"
+            raise UsageError(f"The cluster has no node {name}. Its nodes: {nodes}")
+        if name not in shells:
+            raise UsageError(f"{name} cannot be restarted from here. {_REACH}")
+    names = list(dict.fromkeys(options.names or shells))
+    if not names:
+        raise UsageError(f"No node can be restarted from here. {_REACH}")
+    for name in names:
+        shell = shells[name]
+        commands = shell.control_commands("restart")
+        if not commands or commands[0].startswith("#"):
+            raise UsageError(f"{name}: cannot restart its pod. Check the permission to list pods")
+        if options.command and shell.pod is not None and not shell.works_while_stopped:
+            raise UsageError(f"--run: the pod of {name} cannot be stopped, since it has no persistent volume")
+        for other in shells.values():
+            is_same = (other.control_host, other.control_commands("restart")) == (shell.control_host, commands)
+            # the gate would be asked for one node, and another one would stop
+            if is_same and other.name != name:
+                raise UsageError(
+                    f"`{'; '.join(commands)}` would restart both {name} and {other.name}. "
+                    "Use --service with {node} or {directory}"
+                )
+    return names
+
+
+def _has_begun(record: RestartRecord, cluster: Cluster, name: str, command: str) -> bool:
+    """Tell whether an earlier call has stopped a node and run the command, so that only its start is left."""
+    last = record.last.get(name)
+    if last is None:
         return False
+    if last.phase == Phase.STOPPING and not command:
+        former = last.parameters.get("server")
+        return bool(former) and server_id(cluster, name) not in {former, ""}
+    return last.phase in {Phase.STARTING, Phase.DONE}
+
+
+def _commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bool) -> tuple[str, ...]:
+    node = cluster.node(shell.name) or Node(shell.name)
+    if has_begun and node.is_up:
+        return ()
+    if command and not has_begun:
+        return *shell.control_commands(Operation.STOP), shell.filled(command), *shell.control_commands(Operation.START)
+    return shell.control_commands(operation_for(node))
+
+
+def _is_blind(cluster: Cluster) -> bool:
+    """Tell whether servers are up, and the access does not show their streams."""
+    up = [node for node in cluster.nodes if node.is_up]
+    return bool(up) and not any(isinstance(node.jetstream, Seen) for node in up)
+
+
+def _is_up(cluster: Cluster, name: str) -> bool:
+    node = cluster.node(name)
+    return node is not None and node.is_up
+
+
+def _version(cluster: Cluster, name: str) -> str | None:
+    node = cluster.node(name)
+    return node.version.value if node is not None and node.is_up and isinstance(node.version, Seen) else None
+
+
+@asynccontextmanager
+async def _locked(journal: Journal, shells: Iterable[NodeShell]) -> AsyncIterator[None]:
+    """Lock the nodes that are up, also those that stay up: a second doctor must not stop one meanwhile."""
+    every = list(shells)
+    here = (Path(each.directory) for each in every if each.place.host is None)
+    with locked([journal.directory, *here]):
+        async with locked_remotely(each for each in every if each.place.host is not None):
+            yield

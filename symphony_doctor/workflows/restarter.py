@@ -13,6 +13,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes import restart_record
+from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader, stalled_leads
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
@@ -23,9 +26,6 @@ from symphony_doctor.model.log import FatalLine
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.remedies import restart_record
-from symphony_doctor.remedies.leaders import Lead, Moved, leads_of, meta_leader, stalled_leads
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import ELECTION
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id, still_runs

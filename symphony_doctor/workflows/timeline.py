@@ -11,13 +11,13 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.engine.episodes import timeline_of
+from symphony_doctor.changes import journal as journals
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.timeline import Event, EventKind, Timeline
-from symphony_doctor.remedies import journal as journals
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.request import Request
+from symphony_doctor.timeline.episodes import timeline_of
 from symphony_doctor.workflows.gather import observe
 
 _NO_CHANGE = frozenset({journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED})

@@ -9,6 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from symphony_doctor.changes.journal import NAME as JOURNAL
+from symphony_doctor.changes.journal import Journal
 from symphony_doctor.cli.baseline import read_report
 from symphony_doctor.cli.inventory import load_inventory, login_options_from, read_targets
 from symphony_doctor.cli.login import LoginOptions
@@ -25,8 +27,6 @@ from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.services.kubernetes_objects import PodObject, parse_list
 from symphony_doctor.remedies.history import history
-from symphony_doctor.remedies.journal import NAME as JOURNAL
-from symphony_doctor.remedies.journal import Journal
 from symphony_doctor.remedies.saved_report import read_saved
 from symphony_doctor.reports.comparison import compare, comparison_json, list_comparison
 from symphony_doctor.sources import load_balancer

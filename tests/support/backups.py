@@ -10,10 +10,10 @@ from nats.aio.client import Client
 
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.jetstream.resolvers import read_copies
+from symphony_doctor.jetstream.stream_backup import send_archive, start_restore
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.remedies.resolvers import read_copies
-from symphony_doctor.remedies.stream_backup import send_archive, start_restore
 from symphony_doctor.sources.backups import Backup
 
 PATIENCE = 90.0

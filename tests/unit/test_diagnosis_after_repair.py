@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.workflows import repair
+from symphony_doctor.workflows import fix as repair
 
 
 @pytest.mark.parametrize(

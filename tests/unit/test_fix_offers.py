@@ -7,11 +7,11 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Finding, Remedy, Restart, Seen, Severity, Start, Subject, check
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.paths import in_full
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
 from symphony_doctor.model.report import Report
-from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy

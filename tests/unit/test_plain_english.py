@@ -101,7 +101,16 @@ def test_fewer_than_one_odd_phrase_in_a_thousand_words(texts: Callable[[], Itera
     assert len(odd) * 1000 < words, odd
 
 
-ODD_IN_DOCSTRINGS = {"api.py": 0, "join": 0, "model": 0, "remedies": 0, "safety": 0, "steps": 0}
+ODD_IN_DOCSTRINGS = {
+    "api.py": 0,
+    "changes": 0,
+    "jetstream": 0,
+    "join": 0,
+    "model": 0,
+    "remedies": 0,
+    "safety": 0,
+    "steps": 0,
+}
 """The odd phrases that are left in each part of symphony_doctor/. Lower a number or add a part; never raise one."""
 
 

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes import journal
 from symphony_doctor.cli.baseline import read_report
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.mute import mute
@@ -22,7 +23,6 @@ from symphony_doctor.lab.state import load_state
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.report import Report
-from symphony_doctor.remedies import journal
 from symphony_doctor.remedies.history import history
 from symphony_doctor.remedies.saved_report import read_saved
 from symphony_doctor.reports.baseline import narrowed

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import Step
 from symphony_doctor.model.cluster import Cluster
@@ -18,8 +20,6 @@ from symphony_doctor.model.kubernetes import Pod, PodMount, is_persistent
 from symphony_doctor.model.plan import PlannedStep
 from symphony_doctor.model.quorum import absent_members
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.remedies.node_shell import NodeShell
-from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.reports.plan import PlannedRestart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.prediction import Prediction
@@ -29,9 +29,9 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed, with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows.repair import RepairSetting, diagnose_and_repair
+from symphony_doctor.workflows.fix import RepairSetting, diagnose_and_repair
+from symphony_doctor.workflows.fix_restarts import due, obstacle, planned_restarts, restart_nodes
 from symphony_doctor.workflows.repair_access import repair_access_of
-from symphony_doctor.workflows.restart import due, obstacle, planned_restarts, restart_nodes
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), "node1", operation=Operation.RESTART)

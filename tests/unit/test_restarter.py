@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.journal import Journal
+from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
+from symphony_doctor.changes.restart_record import VALID, RestartRecord, open_record
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.server import Health
-from symphony_doctor.remedies.journal import Journal
-from symphony_doctor.remedies.leaders import Lead, Moved, leads_of, meta_leader
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
-from symphony_doctor.remedies.restart_record import VALID, RestartRecord, open_record
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.recovery import is_reporting, lagging, losses
 from symphony_doctor.sources.node.directory import NodeDirectory

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from symphony_doctor.jetstream.connection import raise_if_refused
 from symphony_doctor.model.action import ActionIO
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaView
-from symphony_doctor.remedies.connection import raise_if_refused
 from symphony_doctor.sources.remote.host import split_location
 
 SETTLE = 30.0

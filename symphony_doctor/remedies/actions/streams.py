@@ -9,13 +9,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.connection import raise_if_refused
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.scaling_mark import mark_in, mark_of
-from symphony_doctor.remedies import scaling
 from symphony_doctor.remedies.actions._words import (
     SETTLE,
     account_words,
@@ -23,7 +24,6 @@ from symphony_doctor.remedies.actions._words import (
     missing_parameters,
     running_nodes,
 )
-from symphony_doctor.remedies.connection import raise_if_refused
 from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle
 
 _MOST_REPLICAS = 5

@@ -14,16 +14,15 @@ from collections.abc import Callable
 import nats.errors
 import pytest
 
+from symphony_doctor.changes.access import RepairAccess, endpoints_of, log_in
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.secrets import find as secret_values
+from symphony_doctor.jetstream.login import connect
 from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.model.action import Access
-from symphony_doctor.remedies.access import RepairAccess, log_in
-from symphony_doctor.remedies.executor import endpoints_of
-from symphony_doctor.remedies.repair_options import RepairOptions
-from symphony_doctor.remedies.step_io import connect
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request

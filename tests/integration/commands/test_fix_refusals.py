@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 import pytest
 
+from symphony_doctor.changes.lock import locked
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.remedies.lock import locked
 from tests.support.cutting import Cutter
 from tests.support.diagnosing import StartBroken
 from tests.support.fixing import Killer, Repairer, journal_text, leader_of, stream_config, update_stream

@@ -9,21 +9,21 @@ from typing import Any
 
 import pytest
 
+from symphony_doctor.changes.access import endpoints_of
+from symphony_doctor.changes.account_logins import AccountLogins
+from symphony_doctor.changes.journal import Journal
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.jetstream.login import connect
 from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.model.action import Access
 from symphony_doctor.remedies import system_key
-from symphony_doctor.remedies.account_logins import AccountLogins
-from symphony_doctor.remedies.executor import endpoints_of
-from symphony_doctor.remedies.journal import Journal
-from symphony_doctor.remedies.repair_options import RepairOptions
-from symphony_doctor.remedies.step_io import connect
-from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
+from symphony_doctor.jetstream.servers import read_state, read_streams
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.remedies.jetstream_requests import read_state, read_streams
 
 pytestmark = pytest.mark.cluster
 

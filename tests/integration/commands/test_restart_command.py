@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.lock import locked
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.remedies.lock import locked
 from tests.support.program import Done, doctor, lab_service
 from tests.untidy import reading
 

@@ -17,15 +17,15 @@ from nats.aio.client import Client
 
 from symphony_doctor.backup.restore_plan import Action, StreamStep
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way
-from symphony_doctor.backup.restore_requests import stream_info
 from symphony_doctor.backup.restore_stream import Loader
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.nkey import public_of_seed
+from symphony_doctor.jetstream.resolvers import read_copies
+from symphony_doctor.jetstream.restore_requests import stream_info
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import sign_user_account
-from symphony_doctor.remedies.resolvers import read_copies
 from symphony_doctor.sources.backups import Backup, open_backup
 from tests.support.backups import PATIENCE, ask, save_words, stream_of
 from tests.support.program import PROGRAM

@@ -13,21 +13,21 @@ import nats.errors
 import pytest
 from nats.aio.client import Client
 
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
+from symphony_doctor.jetstream.scaling import is_settled, scale
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.remedies import executor, plan
-from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.ledger import Ledger, Servers, take_record
-from symphony_doctor.remedies.repair_options import RepairOptions
-from symphony_doctor.remedies.scaling import is_settled, scale
 from symphony_doctor.safety.ledger import Kind, Record
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import installed_checks
 from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.repair import RepairSetting, diagnose_and_repair
+from symphony_doctor.workflows.fix import RepairSetting, diagnose_and_repair
 from tests.measure.remedies import faults
 from tests.support.fixing import Repairer, stream_config
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of

@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from symphony_doctor.changes.lock import locked
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.remedies.lock import locked
 from tests.support.bundling import unpacked
 from tests.support.diagnosing import StartBroken
 from tests.support.live_nodes import assert_seen_whole

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.journal import Journal
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import (
     Action,
@@ -22,9 +24,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.executor import Diagnosis, Executor
-from symphony_doctor.remedies.journal import Journal
 from symphony_doctor.remedies.plan import make_plan
 from symphony_doctor.testing import healthy
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from symphony_doctor import atomic_files as files
+from symphony_doctor.changes.lock import locked
 from symphony_doctor.model.action import RepairFailed, RepairRefused
-from symphony_doctor.remedies import files
-from symphony_doctor.remedies.lock import locked
 
 
 def test_owner_and_mode_stay_and_the_old_file_keeps_its_time(tmp_path: Path) -> None:

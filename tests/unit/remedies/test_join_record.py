@@ -13,13 +13,13 @@ import pytest
 from msgspec.structs import replace
 from nats.aio.client import Client
 
+from symphony_doctor.changes.account_logins import AccountLogins
+from symphony_doctor.jetstream.servers import ServerState, StreamRecord
 from symphony_doctor.join.memory import NamedLoss, restart_losses
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
 from symphony_doctor.join.replicas import recorded, vanished
 from symphony_doctor.join.site import JoinFailed, Site
-from symphony_doctor.remedies.account_logins import AccountLogins
-from symphony_doctor.remedies.jetstream_requests import ServerState, StreamRecord
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.workflows import join as workflow
 

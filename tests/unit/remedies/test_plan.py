@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.load import load_actions
@@ -20,7 +21,6 @@ from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.plan import Plan, PlannedStep
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Running
-from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.plan import make_plan, steps_of
 from symphony_doctor.reports._summary import verdict
 from symphony_doctor.reports.plan import left_text, plan_text

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import Provider
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.kubernetes import Pod, PodMount
-from symphony_doctor.remedies.access import RepairAccess
 from symphony_doctor.remedies.plan import steps_of
 from symphony_doctor.testing import healthy
 

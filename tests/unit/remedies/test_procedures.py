@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, Step
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
@@ -19,7 +20,6 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MoveAside, OkToStop
 from symphony_doctor.remedies.actions import procedure as actions
 from symphony_doctor.remedies.actions.procedure import is_procedure, parameters_of, procedure
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.remedies.step_io import StepIO
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps.earlier_commands import with_procedure

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.lock import NAME, locked
+from symphony_doctor.changes.remote_lock import locked_remotely
 from symphony_doctor.errors import LockedError, UsageError
-from symphony_doctor.remedies.lock import NAME, locked
-from symphony_doctor.remedies.remote_lock import locked_remotely
 
 from .lock_holder import hold, shell
 

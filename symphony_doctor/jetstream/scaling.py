@@ -25,9 +25,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from symphony_doctor.jetstream.connection import Requester, error_code, raise_if_refused
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.scaling_mark import Mark, mark_of, pinned, unpinned, with_mark, without_mark
-from symphony_doctor.remedies.connection import Requester, error_code, raise_if_refused
 from symphony_doctor.safety.ledger import followed, settings_changed, upstreams
 from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, obstacle, stages
 

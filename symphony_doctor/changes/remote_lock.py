@@ -14,10 +14,10 @@ import secrets
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
+from symphony_doctor.changes.lock import NAME, RENEWAL, holder, locked_message
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.errors import LockedError, UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.remedies.lock import NAME, RENEWAL, holder, locked_message
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
 from symphony_doctor.sources.remote.container_host import is_container
 
 _CONNECTING: Final = 30.0

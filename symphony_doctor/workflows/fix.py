@@ -15,6 +15,14 @@ import click
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess, endpoints_of
+from symphony_doctor.changes.journal import Journal, default_directory
+from symphony_doctor.changes.leaders import Lead, Moved, move_leaders
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.node_shell import NodeShell, shell_of
+from symphony_doctor.changes.remote_lock import locked_remotely
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.prompts import confirm, confirm_plan
 from symphony_doctor.engine.gating import Gating
 from symphony_doctor.engine.load import load_actions
@@ -33,18 +41,10 @@ from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.remedies import system_key
-from symphony_doctor.remedies.access import RepairAccess
-from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undone, endpoints_of, locked_for
+from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undone, locked_for
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
-from symphony_doctor.remedies.journal import Journal, default_directory
-from symphony_doctor.remedies.leaders import Lead, Moved, move_leaders
-from symphony_doctor.remedies.lock import locked
-from symphony_doctor.remedies.node_shell import NodeShell, shell_of
 from symphony_doctor.remedies.plan import make_plan
-from symphony_doctor.remedies.remote_lock import locked_remotely
-from symphony_doctor.remedies.repair_options import RepairOptions
 from symphony_doctor.remedies.saved_report import limit_to_saved, read_saved
-from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text, plan_text, restarts_text
 from symphony_doctor.safety.gate import Ground
@@ -58,10 +58,10 @@ from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.workflows.check_selection import load_checks, providers
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, judge, surroundings_of
+from symphony_doctor.workflows.fix_restarts import planned_restarts, restart_nodes, with_new_files
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
 from symphony_doctor.workflows.repair_access import repair_access_of, shells_of, system_user
-from symphony_doctor.workflows.restart import planned_restarts, restart_nodes, with_new_files
 from symphony_doctor.workflows.restarter import Restarter
 
 

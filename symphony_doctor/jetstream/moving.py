@@ -15,12 +15,12 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.connection import Requester, error_code, raise_if_refused
+from symphony_doctor.jetstream.scaling import Info
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import Mark, mark_of, with_mark
-from symphony_doctor.remedies import scaling
-from symphony_doctor.remedies.connection import Requester, error_code, raise_if_refused
-from symphony_doctor.remedies.scaling import Info
 from symphony_doctor.safety.ledger import followed
 from symphony_doctor.safety.removal import TOLERANT
 from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle, stages

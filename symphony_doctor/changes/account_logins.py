@@ -13,6 +13,7 @@ from typing import Final
 
 from nats.aio.client import Client
 
+from symphony_doctor.changes.access import LIFETIME, temporary_user
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import (
@@ -23,10 +24,9 @@ from symphony_doctor.formats.nats.jwt_change import (
     reissued,
     with_entries,
 )
+from symphony_doctor.jetstream.resolvers import Copies, push, read_copies
+from symphony_doctor.jetstream.servers import RequestFailed
 from symphony_doctor.model.action import Access
-from symphony_doctor.remedies.access import LIFETIME, temporary_user
-from symphony_doctor.remedies.jetstream_requests import RequestFailed
-from symphony_doctor.remedies.resolvers import Copies, push, read_copies
 from symphony_doctor.sources.nats.credentials import Credentials
 
 _API: Final = ("$JS.API.>", "$JS.SNAPSHOT.>")

@@ -11,7 +11,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, newest, trusted_jwts
-from symphony_doctor.remedies.connection import ask_servers
+from symphony_doctor.jetstream.connection import ask_servers
 from symphony_doctor.sources.nats.monitoring import Envelope, Failure
 
 T = TypeVar("T")

@@ -11,7 +11,7 @@ from typing import Any, Final
 import nats.errors
 from nats.aio.client import Client
 
-from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
+from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
 
 Info = dict[str, Any]
 

@@ -13,10 +13,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.engine.absences import Witnesses
-from symphony_doctor.engine.log_clocks import NodeHistory
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.timeline import Absence, EventKind, Outage, Scope
+from symphony_doctor.timeline.absences import Witnesses
+from symphony_doctor.timeline.log_clocks import NodeHistory
 
 SHORTEST: Final = 4.0
 """Seconds from which on a pause of writes is an outage. A handover takes less, an election at least that."""

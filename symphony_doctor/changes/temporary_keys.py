@@ -12,16 +12,16 @@ from typing import Final
 from msgspec import Struct
 from nats.aio.client import Client
 
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.access import LIFETIME, RepairAccess, log_in, missing_credentials
+from symphony_doctor.changes.account_logins import AccountLogins
+from symphony_doctor.changes.journal import Entry, Journal, last_of_each
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.resolvers import SUBJECTS
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import system_account, trusted_signers
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.access import LIFETIME, RepairAccess, log_in, missing_credentials
-from symphony_doctor.remedies.account_logins import AccountLogins
-from symphony_doctor.remedies.journal import Entry, Journal, last_of_each
-from symphony_doctor.remedies.resolvers import SUBJECTS
-from symphony_doctor.remedies.step_io import Endpoint, connect
 from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.temporary-key"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from symphony_doctor.remedies.node_shell import NodeFailed, NodeShell
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 
 
 async def retire(shell: NodeShell) -> str:

@@ -14,8 +14,8 @@ import nats.errors
 from nats.aio.client import Client
 from nats.aio.subscription import Subscription
 
-from symphony_doctor.remedies.files import write_all, writing
-from symphony_doctor.remedies.jetstream_requests import RequestFailed, ask_jetstream
+from symphony_doctor.atomic_files import write_all, writing
+from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
 
 _PART: Final = 128 * 1024
 _RETRY: Final = 0.25

@@ -8,10 +8,10 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final
 
-from symphony_doctor.engine.log_clocks import NodeHistory
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
 from symphony_doctor.model.timeline import Absence, Event, EventKind, Outage
+from symphony_doctor.timeline.log_clocks import NodeHistory
 
 _STALL_DELAY: Final = 11.0
 """Seconds from the last contact to the first complaint. raft.go waits 10 s, and then for the next timer of a stream."""

@@ -11,7 +11,7 @@ from msgspec import Struct
 from nats.aio.client import Client
 
 from symphony_doctor.formats.backup_manifest import SavedConsumer
-from symphony_doctor.remedies.jetstream_requests import ask_jetstream
+from symphony_doctor.jetstream.servers import ask_jetstream
 from symphony_doctor.safety.ledger import is_durable
 
 NOT_FOUND: Final = 10059

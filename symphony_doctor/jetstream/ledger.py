@@ -25,10 +25,10 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.connection import Connection, Requester, error_code
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.scaling_mark import mark_of
-from symphony_doctor.remedies import scaling
-from symphony_doctor.remedies.connection import Connection, Requester, error_code
 from symphony_doctor.safety.ledger import (
     Difference,
     Kind,

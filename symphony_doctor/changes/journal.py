@@ -17,10 +17,10 @@ from typing import Any
 import msgspec
 from msgspec import Struct, field
 
+from symphony_doctor.atomic_files import synchronise, write_all, writing
 from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.remedies.files import synchronise, write_all, writing
 from symphony_doctor.sources.files.reading import read_file
 
 NAME = "journal.jsonl"

@@ -11,9 +11,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.journal import Entry, Journal, last_of_each
 from symphony_doctor.model.action import Step
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.journal import Entry, Journal, last_of_each
 from symphony_doctor.safety.ledger import Record
 
 ACTION: Final = "node.remove"

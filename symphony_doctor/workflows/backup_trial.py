@@ -26,15 +26,15 @@ from symphony_doctor.backup.restore_run import FAILURES
 from symphony_doctor.backup.restore_stream import Loader
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.ledger import Ledger, Servers
+from symphony_doctor.jetstream.servers import ask_jetstream
 from symphony_doctor.lab import control, processes
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.ports import HOST, Reservation
 from symphony_doctor.lab.server import find_server
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
-from symphony_doctor.remedies.connection import Connection
-from symphony_doctor.remedies.jetstream_requests import ask_jetstream
-from symphony_doctor.remedies.ledger import Ledger, Servers
 from symphony_doctor.reports._words import one_line
 from symphony_doctor.safety.ledger import Kind, Record
 from symphony_doctor.sources.backups import Backup

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.remedies.connection import ask_servers
+from symphony_doctor.jetstream.connection import ask_servers
 from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable, upstreams
 
 _PAGE: Final = 256

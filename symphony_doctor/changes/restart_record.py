@@ -12,8 +12,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.remedies import journal as journals
-from symphony_doctor.remedies.journal import Entry, Journal, last_of_each
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes.journal import Entry, Journal, last_of_each
 
 ACTION: Final = "node.rolling-restart"
 

@@ -15,18 +15,17 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.changes.access import endpoints_of, log_in
+from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.jetstream.connection import Connection, error_code
+from symphony_doctor.jetstream.login import connect
+from symphony_doctor.jetstream.scaling import AT_ONCE
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.replica_sync import ReplicaSync
-from symphony_doctor.remedies.access import log_in
-from symphony_doctor.remedies.connection import Connection, error_code
-from symphony_doctor.remedies.executor import endpoints_of
-from symphony_doctor.remedies.scaling import AT_ONCE
-from symphony_doctor.remedies.step_io import connect
-from symphony_doctor.remedies.temporary_keys import TemporaryKeys
 
 _ELECTION: Final = 10.0
 """Seconds within which a group has a new leader, even if the transfer fails (raft.go, maxElectionTimeout)."""

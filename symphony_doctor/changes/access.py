@@ -10,8 +10,11 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
+from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox, signer_in
+from symphony_doctor.jetstream.login import Endpoint
 from symphony_doctor.model.access import user_signers
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
@@ -24,9 +27,9 @@ from symphony_doctor.model.keys import (
     system_account,
     trusted_signers,
 )
-from symphony_doctor.remedies.node_shell import NodeShell
 from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
+from symphony_doctor.sources.remote.container_host import ContainerHost
 
 LIFETIME = 180
 """Seconds for which a temporary user is valid."""
@@ -153,3 +156,20 @@ def temporary_user(access: Access, signer: str, now: float, lifetime: float = LI
     return Credentials(
         made=make_user(access.account, signer, access.publish, (f"{inbox}.>",), now, lifetime), inbox_prefix=inbox
     )
+
+
+def endpoints_of(cluster: Cluster, repair_access: RepairAccess) -> list[Endpoint]:
+    """Return the client addresses of the servers that are up, with their TLS settings."""
+    endpoints = []
+    for node in cluster.nodes:
+        if node.is_up and node.client_url is not None:
+            greeting = node.greeting.value if isinstance(node.greeting, Seen) else None
+            wanted = greeting is not None and greeting.tls_required
+            first = greeting is not None and greeting.tls_first
+            url, pod = node.client_url, repair_access.pods.get(node.name)
+            tls = repair_access.tls if pod is None else replace(repair_access.tls, forwarded=frozenset({url}))
+            endpoint = Endpoint(url, tls.context(url) if wanted else None, first)
+            if pod is not None and isinstance(pod.place.host, ContainerHost):
+                endpoint = replace(endpoint, pod=pod.place.host, environment=pod.environment)
+            endpoints.append(endpoint)
+    return endpoints

@@ -10,13 +10,13 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.engine.absences import Witnesses, down_periods, stalled_periods, unlogged_periods
-from symphony_doctor.engine.log_clocks import NodeHistory, clock_offset, histories_of
-from symphony_doctor.engine.outages import SHORTEST, has_witnesses, outages_of, without_majority
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.timeline import DOWN, Absence, Episode, Event, EventKind, Outage, Scope, Timeline
+from symphony_doctor.timeline.absences import Witnesses, down_periods, stalled_periods, unlogged_periods
+from symphony_doctor.timeline.log_clocks import NodeHistory, clock_offset, histories_of
+from symphony_doctor.timeline.outages import SHORTEST, has_witnesses, outages_of, without_majority
 
 _AFTERMATH: Final = 15.0
 """Seconds after an episode in which elections still belong to it."""

@@ -1,0 +1,1 @@
+"""The timeline of a cluster: the logs of its nodes become episodes and outages."""
