@@ -1,4 +1,4 @@
-"""Checks import the api and nothing else: no input or output, no clock, no chance."""
+"""Checks import only the api and the internal api: no input or output, no clock, no chance."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+
+from symphony_doctor import api
 
 CHECK_FILES = sorted((Path(__file__).parents[2] / "checks").rglob("*.py"))
 PURE = {
@@ -33,13 +35,19 @@ def imported(parts: Iterable[ast.AST]) -> set[str]:
     return names
 
 
+def test_the_api_has_only_its_released_names() -> None:
+    """Each name is a promise. A helper for built-in checks belongs in ``internal_api``."""
+    facts = (Path(__file__).parents[2] / "fixtures/released/surface.txt").read_text("utf-8").splitlines()
+    assert {f"api.{name}" for name in api.__all__} <= {each.partition(" ")[0] for each in facts}
+
+
 def test_there_are_checks() -> None:
     assert len(CHECK_FILES) > 60
 
 
 @pytest.mark.parametrize("path", CHECK_FILES, ids=lambda path: path.stem)
 def test_imports(path: Path) -> None:
-    assert imported(parts(path)) <= PURE | {"symphony_doctor.api"}
+    assert imported(parts(path)) <= PURE | {"symphony_doctor.api", "symphony_doctor.internal_api"}
 
 
 @pytest.mark.parametrize("path", CHECK_FILES, ids=lambda path: path.stem)
