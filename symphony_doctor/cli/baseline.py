@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.position import NOT_JSON
@@ -16,10 +17,6 @@ from symphony_doctor.sources.files.reading import read_text
 if TYPE_CHECKING:
     from symphony_doctor.model.report import Report
     from symphony_doctor.reports.json_v1 import ReportV1
-
-if TYPE_CHECKING:
-    from symphony_doctor.reports.json_v1 import ReportV1
-
 
 _LIMIT = 256 * 1024 * 1024
 
@@ -48,7 +45,7 @@ class _ReportFile(click.ParamType["ReportV1"]):
         return read_report(Path(expanded(str(value))))
 
 
-BASELINE = click.option(
+BASELINE = Option(
     "--baseline",
     type=_ReportFile(),
     metavar="REPORT",

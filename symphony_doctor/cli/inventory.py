@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.cli.paths import balancer_file, new_node, node_at
-from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.client_path import Endpoint
@@ -113,19 +112,6 @@ def each_of(value: str | tuple[str, ...] | None, path: TomlPath) -> Iterator[tup
         yield value, path
     else:
         yield from ((each, (*path, index)) for index, each in enumerate(value or ()))
-
-
-OPTIONS = (
-    click.option(
-        "--inventory",
-        metavar="FILE",
-        type=UserPath(),
-        help="Inventory file.  [default: symphony-doctor.toml here, in a parent directory or in the configuration "
-        "directory]",
-    ),
-    click.option("--no-inventory", is_flag=True, help="Do not use an inventory."),
-    click.option("--profile", metavar="NAME", help="Profile of the inventory to use."),
-)
 
 
 class LoadedInventory(Struct, frozen=True):

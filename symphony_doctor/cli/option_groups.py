@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from copy import copy
 from typing import Final
 
 import click
@@ -27,11 +26,9 @@ GROUPS: Final = {
 
 def hide_options(command: click.Command, *names: str) -> None:
     """Leave options out of the help of a command in which they mean nothing. It still accepts them."""
-    for at, parameter in enumerate(command.params):
+    for parameter in command.params:
         if parameter.name in names and isinstance(parameter, click.Option):
-            # other commands share it
-            command.params[at] = hidden = copy(parameter)
-            hidden.hidden = True
+            parameter.hidden = True
 
 
 class _GroupedHelp(click.Command):

@@ -1,14 +1,13 @@
-"""The options that say what to look at, in the order of ``--help``."""
+"""Options that several commands share, and the types of their values."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from functools import wraps
+from typing import Any, Final
 
 import click
 
-from symphony_doctor.cli.completion import complete_directory, complete_file
-from symphony_doctor.cli.inventory import OPTIONS as INVENTORY
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
@@ -54,121 +53,48 @@ def size(option: str, text: str) -> int:
     return int(found[1]) * _BYTES[found[2]]
 
 
-F = TypeVar("F", bound=Callable[..., Any])
+class Option:
+    """A decorator that adds one option to a command. It takes the arguments of ``click.option``."""
 
-OPTIONS = (
-    click.option(
-        "--node",
-        "nodes",
-        multiple=True,
-        metavar="[NAME=]DIR",
-        shell_complete=complete_directory,
-        help="Symphony directory of a node: local, ssh://[USER@]HOST[:PORT]/DIR, docker://CONTAINER/DIR or "
-        "k8s://NAMESPACE/POD[:CONTAINER]/DIR (repeatable).",
-    ),
-    click.option(
-        "--ssh",
-        is_flag=False,
-        flag_value="",
-        metavar="[USER]",
-        help="Read the other nodes, too: through SSH, at the hosts that the routes name.",
-    ),
-    click.option("--sudo", is_flag=True, help="Read nodes through SSH with passwordless sudo."),
-    click.option(
-        "--local", is_flag=True, help="Find nodes on this machine: systemd units, processes, common directories."
-    ),
-    click.option(
-        "--docker",
-        is_flag=False,
-        flag_value="",
-        metavar="[PROJECT]",
-        help="Find nodes of the Compose project here, or of PROJECT (name or file).",
-    ),
-    click.option(
-        "--kubernetes",
-        is_flag=False,
-        flag_value="",
-        metavar="[NAMESPACE]",
-        help="Find nodes in the pods of the current kubectl context, or of NAMESPACE.",
-    ),
-    click.option(
-        "--debug-pods",
-        is_flag=False,
-        flag_value="",
-        metavar="[IMAGE]",
-        help="Read the volumes of pods that do not run or have no shell, through temporary pods.",
-    ),
-    *INVENTORY,
-    click.option(
-        "-s", "--server", "servers", multiple=True, metavar="URL[,URL]", help="Client addresses of NATS servers."
-    ),
-    click.option(
-        "--url",
-        "urls",
-        multiple=True,
-        metavar="URL",
-        help="Public address of the cluster: https://HOST, wss://HOST/PATH or nats://HOST:PORT (repeatable).",
-    ),
-    click.option(
-        "--creds",
-        multiple=True,
-        metavar="FILE",
-        type=UserPath(readable=False),
-        help="Credentials file, best of the system account (repeatable).",
-    ),
-    click.option("--no-seeds", is_flag=True, help="Do not make users from the seeds in symphony.config."),
-    click.option("--nkey", metavar="FILE", type=UserPath(), help="File with the nkey seed of a user."),
-    click.option("--context", metavar="NAME", help="Context of the nats command line."),
-    click.option("--tlsca", metavar="FILE", type=UserPath(), help="CA certificate file."),
-    click.option("--tlscert", metavar="FILE", type=UserPath(), help="Client certificate file."),
-    click.option("--tlskey", metavar="FILE", type=UserPath(), help="Key file for --tlscert."),
-    click.option(
-        "--load-balancer",
-        "load_balancers",
-        multiple=True,
-        metavar="FILE",
-        type=UserPath(),
-        help="Configuration of nginx, HAProxy, Caddy or Traefik, or a Compose file with Traefik labels (repeatable).",
-    ),
-    click.option(
-        "--log",
-        "logs",
-        multiple=True,
-        metavar="[NAME=]FILE",
-        shell_complete=complete_file,
-        help="A log of one node or several: of nats-server, journalctl, docker, kubectl, stern, syslog (repeatable).",
-    ),
-    click.option(
-        "--bundle",
-        "bundles",
-        multiple=True,
-        metavar="FILE",
-        type=UserPath(),
-        help="Support bundle from `bundle collect` (repeatable, one for each node).",
-    ),
-    click.option(
-        "--offline", is_flag=True, help="Do not use the network, except to read nodes on other hosts and in containers."
-    ),
-    click.option("--timeout", type=DURATION, default=5.0, metavar="S", help="Timeout for each node.  [default: 5s]"),
-    click.option("--gentle", is_flag=True, help="Pause between requests to spare a busy cluster. Takes longer."),
-)
+    def __init__(self, *declarations: str, **settings: Any) -> None:  # noqa: ANN401 - those of click
+        self.name = declarations[-1].lstrip("-").replace("-", "_")
+        self._declarations, self._settings = declarations, settings
+
+    def but(self, **settings: object) -> Option:
+        """Return the option with another help text or default."""
+        return Option(*self._declarations, **self._settings | settings)
+
+    def __call__(self, command: Callable[..., Any]) -> Callable[..., Any]:
+        """Add the option."""
+        return click.option(*self._declarations, **self._settings)(command)
 
 
-def samples_option(default: int) -> Callable[[F], F]:
-    """Return the options of asking more than once."""
+class OptionSet:
+    """A decorator that adds options to a command, and passes them as one argument: ``name=read(**values)``."""
 
-    def add(function: F) -> F:
-        between = click.option(
-            "--interval", type=DURATION, default=5.0, metavar="S", help="Time between two samples.  [default: 5s]"
-        )
-        how_often = click.option(
-            "--samples",
-            type=click.IntRange(1, 20),
-            default=default,
-            show_default=True,
-            metavar="N",
-            help="Query the servers N times, to see whether replicas catch up or fall behind.",
-        )
-        return how_often(between(function))
+    def __init__(self, name: str, read: Callable[..., object], *members: Option | OptionSet) -> None:
+        self.name, self._read, self._members = name, read, members
 
-    return add
+    def plus(self, *members: Option | OptionSet) -> OptionSet:
+        """Return the set with further options."""
+        return OptionSet(self.name, self._read, *self._members, *members)
+
+    def __call__(self, command: Callable[..., Any]) -> Callable[..., Any]:
+        """Add the options."""
+        names = {each.name for each in self._members}
+
+        def with_value(**arguments: object) -> object:
+            arguments[self.name] = self._read(**{name: arguments.pop(name) for name in names})
+            return command(**arguments)
+
+        decorated: Callable[..., Any] = wraps(command)(with_value)
+        for member in reversed(self._members):
+            decorated = member(decorated)
+        return decorated
+
+
+JSON: Final = Option("--json", "is_json", is_flag=True, help="Machine-readable output.")
+NO_COLOR: Final = Option("--no-color", is_flag=True, help="Disable colours, like NO_COLOR in the environment.")
+OUTPUT: Final = Option("--output", metavar="FILE", type=UserPath(dir_okay=False), help="File to write.")
+FORCE: Final = Option("--force", is_flag=True, help="Replace an existing file.")
+WAIT: Final = Option("--wait", type=DURATION, metavar="D", help="Retry until healthy, for at most D.")

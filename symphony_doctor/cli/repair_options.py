@@ -1,110 +1,87 @@
-"""The options of repairs, which `run` and `fix` have in common."""
+"""The options of the commands that change a cluster. A command gets them as one ``options``."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Final
 
 import click
 
-from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.repair_options import DEFAULT_SERVICE, RepairOptions
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.login import exposure_warnings
-from symphony_doctor.cli.service_option import by_name, service_option
+from symphony_doctor.cli.options import Option, OptionSet
 from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.sources.nats.credentials import creds_file
 
-F = TypeVar("F", bound=Callable[..., Any])
+_NAMED: Final = lazy_pattern(r"(?:([\w.-]+)=)?(.*)", re.DOTALL)
 
-NAMES = (
-    "dry_run",
-    "yes",
-    "yes_destructive",
-    "journal",
-    "repair_creds",
-    "temporary_keys",
-    "lost",
-    "restart",
-    "services",
+DRY_RUN: Final = Option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
+YES: Final = Option("--yes", is_flag=True, help="Apply the plan without confirmation, unless it loses data.")
+YES_DESTRUCTIVE: Final = Option(
+    "--yes-destructive",
+    multiple=True,
+    metavar="NAME",
+    shell_complete=complete_nodes,
+    help="Confirm the destructive step on NAME.",
 )
-
-_FILE = UserPath()
-
-
-def add_repair_options(function: F) -> F:
-    """Add the options to a command; ``repair_options`` reads them."""
-    for option in reversed(
-        (
-            click.option("--dry-run", is_flag=True, help="With --fix: show the plan without changing anything."),
-            click.option(
-                "--yes", is_flag=True, help="Apply the plan without confirmation, except for destructive steps."
-            ),
-            click.option(
-                "--yes-destructive",
-                multiple=True,
-                metavar="NAME",
-                shell_complete=complete_nodes,
-                help="Confirm the destructive step on NAME.",
-            ),
-            click.option("--journal", metavar="DIR", type=_FILE, help="Directory of the repair journal."),
-            click.option(
-                "--repair-creds",
-                multiple=True,
-                metavar="FILE",
-                type=_FILE,
-                help="Credentials file of an account to repair (repeatable).",
-            ),
-            click.option(
-                "--temporary-keys",
-                is_flag=True,
-                help="With --fix: for accounts without credentials, use a temporary signing key. "
-                "Needs an operator seed in symphony.config.",
-            ),
-            click.option(
-                "--lost",
-                multiple=True,
-                metavar="NODE",
-                shell_complete=complete_nodes,
-                help="Node that is permanently lost (repeatable).",
-            ),
-            click.option(
-                "--restart",
-                is_flag=True,
-                help="With --fix: restart nodes if a repair needs it, one at a time.",
-            ),
-            service_option("With --restart: "),
-        )
-    ):
-        function = option(function)
-    return function
+JOURNAL: Final = Option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
+ACCOUNT_ACCESS: Final = (
+    Option(
+        "--repair-creds", multiple=True, metavar="FILE", type=UserPath(), help="Credentials of an account (repeatable)."
+    ),
+    Option(
+        "--temporary-keys",
+        is_flag=True,
+        help="For accounts without credentials, use a temporary signing key. "
+        "Needs an operator seed in symphony.config.",
+    ),
+)
+SERVICE: Final = Option(
+    "--service",
+    "services",
+    multiple=True,
+    metavar="[NAME=]COMMAND",
+    help="Command to start and stop the nodes, or one node. {action} is start or stop, "
+    f"{{directory}} is the node's directory.  [default: {DEFAULT_SERVICE}]",
+)
+LOST: Final = Option(
+    "--lost",
+    multiple=True,
+    metavar="NODE",
+    shell_complete=complete_nodes,
+    help="Node that is permanently lost (repeatable).",
+)
+ALLOW_PAUSE: Final = Option(
+    "--allow-pause", is_flag=True, help="Accept that streams with 1 or 2 replicas pause with their node."
+)
+"""A command gets this one as an argument of its own."""
 
 
-def read_repair_options(
-    dry_run: bool,
-    yes: bool,
-    yes_destructive: tuple[str, ...],
-    journal: Path | None,
-    repair_creds: tuple[Path, ...],
-    lost: tuple[str, ...],
-    restart: bool = False,  # noqa: FBT002 - click gives it by name
+def change_options(*members: Option) -> OptionSet:
+    """Return a decorator that adds these options and ``--journal``, and passes them as ``RepairOptions``."""
+    return OptionSet("options", _read, *members, JOURNAL)
+
+
+def _read(
+    yes_destructive: tuple[str, ...] = (),
+    repair_creds: tuple[Path, ...] = (),
     services: tuple[str, ...] = (),
-    saved: Path | None = None,
-    temporary_keys: bool = False,  # noqa: FBT002 - click gives it by name
+    **fields: Any,  # noqa: ANN401 - those that need no conversion
 ) -> RepairOptions:
-    """Read the options; raise ``InputError`` for credentials that are none."""
+    """Read the options; raise ``InputError`` for invalid credentials."""
     credentials = tuple(creds_file(path, "--repair-creds") for path in repair_creds)
     for line in exposure_warnings(credentials):
         click.echo(line, err=True)
     return RepairOptions(
-        dry_run=dry_run,
-        yes=yes,
-        confirmed=frozenset(yes_destructive),
-        journal=journal,
-        credentials=credentials,
-        lost=lost,
-        restart=restart,
-        services=by_name(services),
-        saved=saved,
-        temporary_keys=temporary_keys,
+        confirmed=frozenset(yes_destructive), credentials=credentials, services=by_name(services), **fields
     )
+
+
+def by_name(options: Iterable[str]) -> dict[str, str]:
+    """Return the values of ``[NAME=]VALUE`` by name; one without a name is for all others."""
+    matches = map(_NAMED.fullmatch, options)
+    return {found[1] or "": found[2] for found in matches if found}

@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.inventory import load_inventory
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.repair_options import read_repair_options
-from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.options import JSON
+from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, DRY_RUN, YES, change_options
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import DEBUG_PODS, RUNNING_CLUSTER
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands import backup_restore
-from symphony_doctor.commands import run as diagnosis
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import print_document, write_clean
 from symphony_doctor.errors import InputError, UsageError
@@ -26,10 +28,8 @@ if TYPE_CHECKING:
 
     from symphony_doctor.backup.identity import Encryption
 
-_ACCESS: Final = {*EVIDENCE} - {"offline"}
 _PATH: Final = UserPath()
 _DIRECTORY: Final = click.argument("directory", metavar="[DIR]", type=_PATH, required=False)
-_JSON: Final = click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
 
 
 @click.group("backup")
@@ -48,7 +48,7 @@ command.add_command(backup_restore.restore)
 command.add_command(backup_restore.restore_node)
 
 
-@command.command("save", cls=GroupedCommand, params=[it for it in diagnosis.command.params if it.name in _ACCESS])
+@command.command("save", cls=GroupedCommand)
 @_DIRECTORY
 @click.option(
     "--recipient",
@@ -57,21 +57,12 @@ command.add_command(backup_restore.restore_node)
     metavar="KEY",
     help="Encrypt the identity to this public key of age or SSH (repeatable).",
 )
-@click.option("--passphrase-file", metavar="FILE", type=_PATH, help="Encrypt the identity with this passphrase.")
+@backup_restore.PASSPHRASE_FILE.but(help="Encrypt the identity with this passphrase.")
 @click.option("--keep", metavar="N", type=click.IntRange(1), help="Afterwards remove all backups but the newest N.")
 @click.option("--exclude", multiple=True, metavar="ACCOUNT[/STREAM]", help="Leave this out (repeatable).")
-@click.option(
-    "--repair-creds", multiple=True, metavar="FILE", type=_PATH, help="Credentials of an account (repeatable)."
-)
-@click.option(
-    "--temporary-keys",
-    is_flag=True,
-    help="For accounts without credentials, use a temporary signing key. Needs an operator seed in symphony.config.",
-)
-@click.option("--dry-run", is_flag=True, help="Show the plan without writing anything.")
-@click.option("--yes", is_flag=True, help="Do not ask before --temporary-keys and --keep.")
-@click.option("--journal", metavar="DIR", type=_PATH, help="Directory of the repair journal.")
-@_JSON
+@change_options(DRY_RUN, YES.but(help="Do not ask before --temporary-keys and --keep."), *ACCOUNT_ACCESS)
+@RUNNING_CLUSTER.plus(DEBUG_PODS)
+@JSON
 def save(
     directory: Path | None,
     recipients: tuple[str, ...],
@@ -79,7 +70,8 @@ def save(
     keep: int | None,
     exclude: tuple[str, ...],
     is_json: bool,
-    **options: Any,  # noqa: ANN401 - as click hands them over
+    target: Target,
+    options: RepairOptions,
 ) -> int:
     """Back up all streams, consumers, accounts and configuration files of a running cluster.
 
@@ -95,11 +87,9 @@ def save(
     from symphony_doctor.workflows.fix import print_message
 
     encryption = _encryption(recipients, passphrase_file)
-    access = {name: options.pop(name) for name in _ACCESS}
-    request = request_of(**access, offline=False, load_balancers=(), logs=(), bundles=())
+    request = request_of(target)
     directory = directory or _required(request.backups)
-    repair_options = read_repair_options(**options, yes_destructive=(), lost=())
-    wanted = backup_save.SaveRequest(request, repair_options, directory.absolute(), encryption, keep, exclude)
+    wanted = backup_save.SaveRequest(request, options, directory.absolute(), encryption, keep, exclude)
     known = new_secrets()
 
     def tell(text: str) -> None:
@@ -143,7 +133,7 @@ def _encryption(recipients: tuple[str, ...], passphrase_file: Path | None) -> En
 @command.command("inspect")
 @_DIRECTORY
 @click.option("--accounts", "is_brief", is_flag=True, help="List only the accounts, without their streams.")
-@_JSON
+@JSON
 def inspect(directory: Path | None, *, is_brief: bool, is_json: bool) -> int:
     """List the contents of a backup. DIR is its folder, or a directory whose newest complete backup is used."""
     import msgspec
@@ -164,7 +154,7 @@ def inspect(directory: Path | None, *, is_brief: bool, is_json: bool) -> int:
 @command.command("verify")
 @_DIRECTORY
 @click.option("--restore-test", is_flag=True, help="Also restore every stream into a temporary server on loopback.")
-@_JSON
+@JSON
 def verify(directory: Path | None, *, restore_test: bool, is_json: bool) -> int:
     """Compare the files of a backup with their digests. The exit status is 1 if it is damaged or incomplete."""
     from symphony_doctor.backup.digests import damaged_files

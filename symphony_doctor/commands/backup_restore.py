@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.repair_options import read_repair_options
-from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.options import JSON, Option
+from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, DRY_RUN, YES, YES_DESTRUCTIVE, change_options
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import RUNNING_CLUSTER, SUDO
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.commands import run as diagnosis
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 
@@ -20,12 +22,8 @@ if TYPE_CHECKING:
     from symphony_doctor.changes.journal import Journal
     from symphony_doctor.workflows.backup_restore import Dialogue
 
-_UNUSED: Final[dict[str, Any]] = {"offline": False, "debug_pods": None}
 
-_DRY_RUN = click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
-_YES = click.option("--yes", is_flag=True, help="Apply the plan without confirmation. It confirms no loss of data.")
-_JOURNAL = click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
-_JSON = click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
+PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPath())
 
 
 @click.command("restore", cls=GroupedCommand)
@@ -35,30 +33,22 @@ _JSON = click.option("--json", "is_json", is_flag=True, help="Machine-readable o
 )
 @click.option("--stream", "streams", multiple=True, metavar="NAME", help="Only this stream (repeatable).")
 @click.option("--deleted-accounts", is_flag=True, help="Also restore accounts that were deleted after the backup.")
-@_DRY_RUN
-@_YES
-@click.option("--yes-destructive", multiple=True, metavar="NAME", help="Save and replace the existing stream NAME.")
-@_JOURNAL
-@click.option(
-    "--repair-creds",
-    multiple=True,
-    metavar="FILE",
-    type=UserPath(),
-    help="Credentials file of an account (repeatable).",
+@change_options(
+    DRY_RUN,
+    YES,
+    YES_DESTRUCTIVE.but(help="Save and replace the existing stream NAME.", shell_complete=None),
+    *ACCOUNT_ACCESS,
 )
-@click.option(
-    "--temporary-keys",
-    is_flag=True,
-    help="For accounts without credentials, use a temporary signing key. Needs an operator seed in symphony.config.",
-)
-@_JSON
+@RUNNING_CLUSTER
+@JSON
 def restore(
     directory: Path | None,
     accounts: tuple[str, ...],
     streams: tuple[str, ...],
     deleted_accounts: bool,
     is_json: bool,
-    **options: Any,  # noqa: ANN401 - as click hands them over
+    target: Target,
+    options: RepairOptions,
 ) -> int:
     """Restore accounts, streams and consumers into a running cluster.
 
@@ -76,18 +66,13 @@ def restore(
     from symphony_doctor.workflows import backup_restore as workflow
     from symphony_doctor.workflows.fix import with_absolute_paths
 
-    evidence = {name: options.pop(name) for name in {*EVIDENCE} - {*_UNUSED}}
-    request = with_absolute_paths(request_of(**evidence, **_UNUSED, load_balancers=(), logs=(), bundles=()))
+    request = with_absolute_paths(request_of(target))
     if (directory := directory or request.backups) is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
-    repair_options = read_repair_options(**options, lost=())
-    selection = Selection(accounts, streams, repair_options.confirmed, deleted_accounts)
-    journal, dialogue = _output(repair_options.journal, is_json=is_json)
+    selection = Selection(accounts, streams, options.confirmed, deleted_accounts)
+    journal, dialogue = _output(options.journal, is_json=is_json)
     backup = open_backup(directory)
-    return run_interruptible(workflow.restore(backup, selection, request, repair_options, journal, dialogue))
-
-
-restore.params += (each for each in diagnosis.command.params if each.name in {*EVIDENCE} - {*_UNUSED})
+    return run_interruptible(workflow.restore(backup, selection, request, options, journal, dialogue))
 
 
 @click.command("restore-node")
@@ -95,13 +80,10 @@ restore.params += (each for each in diagnosis.command.params if each.name in {*E
 @click.argument("node", metavar="NODE")
 @click.argument("target", metavar="TARGET")
 @click.option("--key", metavar="FILE", type=UserPath(), help="Private key of age or SSH that decrypts the identity.")
-@click.option("--passphrase-file", metavar="FILE", type=UserPath(), help="File with the passphrase.  [default: ask]")
-@click.option("--sudo", is_flag=True, help="Use sudo on the host of an ssh:// target. It must not ask for a password.")
-@_DRY_RUN
-@_YES
-@click.option("--yes-destructive", multiple=True, metavar="NODE", help="Replace files that differ, and keep copies.")
-@_JOURNAL
-@_JSON
+@PASSPHRASE_FILE.but(help="File with the passphrase.  [default: ask]")
+@SUDO.but(help="Use sudo on the host of an ssh:// target. It must not ask for a password.")
+@change_options(DRY_RUN, YES, YES_DESTRUCTIVE.but(metavar="NODE", help="Replace files that differ, and keep copies."))
+@JSON
 def restore_node(
     directory: Path,
     node: str,
@@ -110,7 +92,7 @@ def restore_node(
     passphrase_file: Path | None,
     sudo: bool,
     is_json: bool,
-    **options: Any,  # noqa: ANN401 - as click hands them over
+    options: RepairOptions,
 ) -> int:
     """Restore the identity and the configuration of NODE to the Symphony directory TARGET.
 
@@ -134,14 +116,13 @@ def restore_node(
     except ValueError as error:
         raise UsageError(f"TARGET: {error}") from None
     shell = shell_of(node, NodeDirectory(path, node, host=host), os.environ, "")
-    repair_options = read_repair_options(**options, repair_creds=(), lost=())
-    journal, dialogue = _output(repair_options.journal, is_json=is_json)
+    journal, dialogue = _output(options.journal, is_json=is_json)
     identity = backup.manifest.identity
 
     def secret() -> str:
         return _secret(key, passphrase_file, needs_key=bool(identity and identity.recipients))
 
-    return run_interruptible(workflow.restore_node(backup, secret, shell, repair_options, journal, dialogue))
+    return run_interruptible(workflow.restore_node(backup, secret, shell, options, journal, dialogue))
 
 
 def _secret(key: Path | None, passphrase_file: Path | None, *, needs_key: bool) -> str:

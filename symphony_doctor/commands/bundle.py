@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from symphony_doctor.cli.options import DURATION, size
-from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.options import DURATION, OUTPUT, size
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import shell_line
-from symphony_doctor.sources.request import Request
 
 if TYPE_CHECKING:
     from symphony_doctor.bundles.manifest import Manifest, Omitted
@@ -81,12 +81,7 @@ def command() -> None:
 
 @command.command("collect")
 @evidence_options(samples=2)
-@click.option(
-    "--output",
-    metavar="FILE",
-    type=UserPath(dir_okay=False),
-    help="File to write.  [default: symphony-bundle-HOST-TIME.tar.gz]",
-)
+@OUTPUT.but(help="File to write.  [default: symphony-bundle-HOST-TIME.tar.gz]")
 @click.option("--max-size", default="64M", show_default=True, metavar="SIZE", help="Maximum size of the file.")
 @click.option(
     "--exclude",
@@ -101,7 +96,7 @@ def command() -> None:
     "--profiles", is_flag=True, help="Add the goroutine, heap and CPU profiles of each server. Takes 5 s longer."
 )
 def collect(
-    request: Request,
+    target: Target,
     output: Path | None,
     max_size: str,
     excluded: tuple[str, ...],
@@ -122,6 +117,7 @@ def collect(
     from symphony_doctor.console.output import check_writable
     from symphony_doctor.workflows.bundle import LOGS, BundleOptions, make_bundle
 
+    request = request_of(target)
     if request.bundles:
         raise UsageError("bundle collect cannot be used with --bundle")
     if LOGS in excluded and (request.logs or since is not None):

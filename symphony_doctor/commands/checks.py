@@ -9,12 +9,13 @@ from typing import Final
 import click
 
 from symphony_doctor.cli.completion import complete_codes
+from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.formats.patterns import lazy_pattern
 
 _CODE: Final = lazy_pattern(r"[A-Za-z]+[0-9]+")
 
-CHECKS_DIR = click.option(
+CHECKS_DIR = Option(
     "--checks-dir",
     "checks_directories",
     multiple=True,

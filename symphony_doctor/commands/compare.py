@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from symphony_doctor.cli.baseline import read_report
+from symphony_doctor.cli.options import JSON
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.output import print_document
 
@@ -16,8 +17,8 @@ _FILE = UserPath()
 @click.command("compare")
 @click.argument("before", type=_FILE)
 @click.argument("after", type=_FILE)
-@click.option("--json", "as_json", is_flag=True, help="Machine-readable output.")
-def command(before: Path, after: Path, as_json: bool) -> int:
+@JSON
+def command(before: Path, after: Path, is_json: bool) -> int:
     """Show new, resolved and remaining findings between the reports BEFORE and AFTER.
 
     Both files are reports from `run --format json`. Findings of a check that is now skipped do not count as resolved.
@@ -31,5 +32,5 @@ def command(before: Path, after: Path, as_json: bool) -> int:
 
     old, new = read_report(before), read_report(after)
     found = compare(old, new)
-    print_document((comparison_json if as_json else list_comparison)(old, new, found))
+    print_document((comparison_json if is_json else list_comparison)(old, new, found))
     return 1 if found.is_worse else 0

@@ -6,16 +6,17 @@ import os
 import sys
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
+from msgspec.structs import replace
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import DURATION
-from symphony_doctor.cli.request import EVIDENCE, request_of
-from symphony_doctor.cli.service_option import by_name, service_option
-from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.commands import run as diagnosis
+from symphony_doctor.cli.options import DURATION, FORCE, OUTPUT
+from symphony_doctor.cli.repair_options import DRY_RUN, SERVICE, YES, change_options
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import INVENTORY, NODES
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, os_error_message, replace_file
 from symphony_doctor.console.prompts import confirm
@@ -24,33 +25,17 @@ from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.access import REPAIR_FILE, SYSTEM_FILE
 
 _REPAIR_LASTS: Final = 3600.0
-_UNUSED: Final[dict[str, Any]] = {"offline": False, "no_seeds": False, "debug_pods": None}
 
 
 @click.command("credentials", cls=GroupedCommand)
-@click.option(
-    "--output",
-    metavar="FILE",
-    type=UserPath(dir_okay=False),
-    help=f"File to write.  [default: {SYSTEM_FILE}; {REPAIR_FILE} with --repair]",
-)
+@OUTPUT.but(help=f"File to write.  [default: {SYSTEM_FILE}; {REPAIR_FILE} with --repair]")
 @click.option("--repair", is_flag=True, help="Allow changes, too: push JWTs, remove peers, move leaders.")
 @click.option("--expires", type=DURATION, metavar="D", help="Lifetime, such as 90d.  [default: none; 1h with --repair]")
-@click.option("--force", is_flag=True, help="Replace a file that the doctor did not write.")
-@click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
-@click.option("--yes", is_flag=True, help="Apply the plan without confirmation.")
-@click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
-@service_option()
+@FORCE.but(help="Replace a file that the doctor did not write.")
+@change_options(DRY_RUN, YES, SERVICE)
+@NODES.plus(*INVENTORY)
 def command(
-    output: Path | None,
-    repair: bool,
-    expires: float | None,
-    force: bool,
-    dry_run: bool,
-    yes: bool,
-    journal: Path | None,
-    services: tuple[str, ...],
-    **options: Any,  # noqa: ANN401 - as click hands them over
+    target: Target, options: RepairOptions, output: Path | None, repair: bool, expires: float | None, force: bool
 ) -> int:
     """Write credentials of the system account to a file, for monitoring and for the nats command line.
 
@@ -65,7 +50,6 @@ def command(
       symphony-doctor credentials --repair
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.changes.journal import default_directory
-    from symphony_doctor.changes.repair_options import RepairOptions
     from symphony_doctor.formats.nats.jwt_make import credentials_file
     from symphony_doctor.formats.nats.seeds import make_user
     from symphony_doctor.sources.nats.own_users import READ_SUBJECTS, REPAIR_SUBJECTS
@@ -75,14 +59,14 @@ def command(
 
     path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
     _check_output(path, force=force)
-    request, known = request_of(**options, **_UNUSED, load_balancers=(), logs=(), bundles=()), new_secrets()
+    request, known = request_of(target), new_secrets()
     search = SignerSearch(
         with_absolute_paths(request),
-        RepairOptions(dry_run=dry_run, restart=True, services=by_name(services)),
-        open_journal((journal or default_directory(os.environ)).absolute(), known),
+        replace(options, restart=True),
+        open_journal((options.journal or default_directory(os.environ)).absolute(), known),
         known,
         lambda text: print_message(text, known, click.echo),
-        lambda question: yes or _agrees(question),
+        lambda question: options.yes or _agrees(question),
     )
     signer = run_interruptible(search.signer())
     if signer is None:
@@ -98,9 +82,6 @@ def command(
     until = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
     click.echo(printable(f"Wrote {path}: system account, {'for repairs' if repair else 'read-only'}, {until}."))
     return 0
-
-
-command.params += (each for each in diagnosis.command.params if each.name in {*EVIDENCE} - {*_UNUSED})
 
 
 def _check_output(path: Path, *, force: bool) -> None:

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.cli.options import NO_COLOR
 from symphony_doctor.commands.lab import LabFailed
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.workflows.check_selection import load_checks
@@ -31,7 +33,7 @@ class DemoFailed(DoctorError):  # noqa: N818 - named by what it is
 @click.command("demo")
 @click.argument("fault", default=DEFAULT_FAULT)
 @click.option("--nodes", type=click.IntRange(3, 5), default=3, show_default=True, help="Number of nodes.")
-@click.option("--no-color", is_flag=True, help="Disable colours, like NO_COLOR in the environment.")
+@NO_COLOR
 def command(fault: str, nodes: int, no_color: bool) -> int:
     """Start a cluster on this machine, check that it is healthy, cause FAULT, diagnose it, and repair it.
 
@@ -96,7 +98,6 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
 
 async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...], known: Secrets, seen: Diagnosis) -> bool:
     """Do as `fix --yes` with everybody's credentials, and restart where it says so; tell whether it did anything."""
-    from symphony_doctor.changes.repair_options import RepairOptions
     from symphony_doctor.sources.nats.credentials import creds_file
     from symphony_doctor.workflows.fix import RepairSetting, repair
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import click
 from msgspec.structs import replace
 
-from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.options import JSON
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.secrets.document_texts import Form
-from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
@@ -19,8 +20,8 @@ UNPROVEN = 3
 
 @click.command("diff")
 @evidence_options(samples=1)
-@click.option("--json", "as_json", is_flag=True, help="Machine-readable output.")
-def command(request: Request, as_json: bool) -> int:
+@JSON
+def command(target: Target, is_json: bool) -> int:
     """Show all keys of symphony.config and nats.config that differ between nodes.
 
     Values that may be secret are shown as fingerprints. The output includes keys that must differ, such as names and
@@ -38,12 +39,13 @@ def command(request: Request, as_json: bool) -> int:
         unread_file_lines,
     )
 
+    request = request_of(target)
     if not request.directories and not request.bundles:
         raise UsageError("diff needs at least two nodes. Use --node DIR or --bundle FILE for each")
     known = new_secrets()
     cluster = run_interruptible(observe(replace(request, network=False, read_logs=False, read_data=False), known))
     found = config_differences(cluster)
-    if as_json:
+    if is_json:
         write_clean(differences_json(found), known, form=Form.QUOTED)
         for line in dict.fromkeys(unread_file_lines(cluster)):
             click.echo(line, err=True)

@@ -5,30 +5,57 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
-from typing import Any
 
 import click
+from msgspec.structs import replace
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedGroup, hide_options
-from symphony_doctor.cli.repair_options import read_repair_options
-from symphony_doctor.cli.request import EVIDENCE, request_of
+from symphony_doctor.cli.options import Option
+from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, JOURNAL, LOST, SERVICE, YES, change_options
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import DEBUG_PODS, OFFLINE, RUNNING_CLUSTER, evidence_options
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.commands import run as diagnosis
+from symphony_doctor.commands.run import CHECKS_AND_REPORT, REPAIRS, WATCH, ReportOptions, WatchOptions, diagnose
 from symphony_doctor.commands.verify import RATE, verification_of
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.prompts import confirm
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.fix import NotUndone
 
-_SOURCES = (*EVIDENCE, "journal", "repair_creds", "temporary_keys", "yes", "services")
 
-_JOURNAL = click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
-
-
-def _fix(ctx: click.Context, /, saved: Path | None, **options: Any) -> int | None:  # noqa: ANN401 - as click hands them over
+@click.group("fix", cls=GroupedGroup, invoke_without_command=True)
+@evidence_options(samples=1)
+@CHECKS_AND_REPORT
+@WATCH
+@REPAIRS.plus(
+    LOST,
+    Option(
+        "--report",
+        "saved",
+        metavar="FILE",
+        type=UserPath(),
+        help="Repair only findings of this JSON report that still exist.",
+    ),
+)
+@click.option(
+    "--verify",
+    "streams",
+    metavar="STREAM",
+    multiple=True,
+    help="Verify the messages of this stream in place of Symphony's small buckets. Can be repeated.",
+)
+@RATE
+def command(
+    target: Target,
+    reporting: ReportOptions,
+    watching: WatchOptions,
+    options: RepairOptions,
+    streams: tuple[str, ...],
+    rate: str | None,
+) -> int | None:
     """Repair the findings of a new diagnosis or a saved report. Shows the plan, asks, and verifies the result.
 
     The exit status shows the state of the cluster after the repair. It is 1 if a repair failed.
@@ -39,46 +66,20 @@ def _fix(ctx: click.Context, /, saved: Path | None, **options: Any) -> int | Non
       symphony-doctor fix log
       symphony-doctor fix undo 0f7656
     """  # noqa: D301 - \b keeps click from joining lines
-    if ctx.invoked_subcommand is not None:
+    if click.get_current_context().invoked_subcommand is not None:
         return None
-    callback = diagnosis.command.callback
-    if callback is None:
-        raise TypeError("run has no callback")
-    streams, rate = options.pop("verified"), options.pop("rate")
     if rate is not None and not streams:
         raise UsageError("--rate works only with --verify")
-    options["verification"] = verification_of(streams, rate) if streams else None
-    status = callback(**options, fix=True, saved=saved, say_on_stdout=options["format_"] == "terminal")
-    return int(status)
+    verification = verification_of(streams, rate) if streams else None
+    request = replace(request_of(target), verification=verification)
+    return diagnose(request, reporting, watching, options, fix=True, say_on_stdout=reporting.format_ == "terminal")
 
 
-command = GroupedGroup(
-    "fix",
-    callback=click.pass_context(_fix),
-    help=_fix.__doc__,
-    invoke_without_command=True,
-    params=[
-        *(parameter for parameter in diagnosis.command.params if parameter.name != "fix"),
-        click.Option(
-            ["--report", "saved"],
-            metavar="FILE",
-            type=UserPath(),
-            help="Repair only findings of this JSON report that still exist.",
-        ),
-        click.Option(
-            ["--verify", "verified"],
-            metavar="STREAM",
-            multiple=True,
-            help="Verify the messages of this stream in place of Symphony's small buckets. Can be repeated.",
-        ),
-        RATE,
-    ],
-)
 hide_options(command, "bundles", "watch", "every", "capture", "keep")
 
 
 @command.command("log")
-@_JOURNAL
+@JOURNAL
 def log(journal: Path | None) -> None:
     """List all planned, completed and interrupted steps, oldest first."""
     from symphony_doctor.changes.journal import default_directory
@@ -98,7 +99,11 @@ def log(journal: Path | None) -> None:
             click.echo(f"    {one_line(last.words)}")
 
 
-def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click hands them over
+@command.command("undo")
+@click.argument("step", required=False)
+@RUNNING_CLUSTER.plus(DEBUG_PODS, OFFLINE)
+@change_options(YES, *ACCOUNT_ACCESS, SERVICE)
+def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None:
     """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps."""
     from symphony_doctor.changes.journal import default_directory
     from symphony_doctor.remedies.history import choose_steps_to_undo, history, plan_of
@@ -106,7 +111,7 @@ def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click 
     from symphony_doctor.workflows.fix import all_actions, open_journal, undo
 
     known = new_secrets()
-    journal = open_journal(options["journal"] or default_directory(os.environ), known)
+    journal = open_journal(options.journal or default_directory(os.environ), known)
     actions = all_actions(providers(()), lambda text: click.echo(text, err=True))
     final = frozenset(name for name, action in actions.items() if action.undo is None)
     steps = choose_steps_to_undo(history(journal.entries()), step, final)
@@ -116,7 +121,7 @@ def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click 
                 reason = actions[each.last.action].why_no_undo
                 click.echo(printable(f"{each.last.step} stays, {each.last.title}: {reason}"))
         steps = [each for each in steps if each.last.action not in final]
-    if not options["yes"]:
+    if not options.yes:
         last = steps[0].last
         what = f"{last.step}, {last.title}" if len(steps) == 1 else f"{len(steps)} steps of plan {plan_of(last.step)}"
         if len(steps) > 1:
@@ -126,32 +131,5 @@ def _undo(step: str | None, **options: Any) -> None:  # noqa: ANN401 - as click 
             raise NotUndone(f"not a terminal; use --yes to undo {what}")
         if not confirm(f"Undo {what}?"):
             raise click.Abort
-    repair_options = read_repair_options(
-        dry_run=False,
-        yes=True,
-        yes_destructive=(),
-        journal=options["journal"],
-        repair_creds=options["repair_creds"],
-        lost=(),
-        restart=True,
-        services=options["services"],
-        temporary_keys=options["temporary_keys"],
-    )
-
-    def request() -> Request:
-        return request_of(**{name: options[name] for name in EVIDENCE}, load_balancers=(), logs=(), bundles=())
-
-    run_interruptible(undo(steps, journal, repair_options, request, known, os.environ, click.echo))
-
-
-command.add_command(
-    click.Command(
-        "undo",
-        callback=_undo,
-        help=_undo.__doc__,
-        params=[
-            click.Argument(["step"], required=False),
-            *(parameter for parameter in diagnosis.command.params if parameter.name in _SOURCES),
-        ],
-    )
-)
+    options = replace(options, yes=True, restart=True)
+    run_interruptible(undo(steps, journal, options, lambda: request_of(target), known, os.environ, click.echo))

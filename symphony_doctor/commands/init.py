@@ -5,15 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
 
 import click
 from msgspec.structs import replace
 
 from symphony_doctor import __version__
-from symphony_doctor.cli.options import OPTIONS
-from symphony_doctor.cli.request import EVIDENCE, request_of
-from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.cli.options import FORCE, OUTPUT
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import LOAD_BALANCER, NO_SEEDS, NODES, OFFLINE
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, print_document, write_clean
 from symphony_doctor.errors import DoctorError, InputError, UsageError
@@ -125,12 +124,12 @@ def chosen(table: Table) -> Iterator[str]:
             yield f"{name}: {entry.key} {value} is only suggested. {entry.why}"
 
 
-_NOT_HERE = ("inventory", "no_inventory", "profile", "debug_pods")
-_TAKEN = (*(name for name in EVIDENCE if name not in _NOT_HERE), "load_balancers")
-_WHERE = ("ssh", "nodes", "local", "docker", "kubernetes", "servers", "context")
-
-
-def _init(output: Path, *, force: bool, print_schema: bool, **options: Any) -> None:  # noqa: ANN401 - as click has it
+@click.command("init")
+@NODES.plus(NO_SEEDS, LOAD_BALANCER, OFFLINE)
+@OUTPUT.but(default=NAME, show_default=True)
+@FORCE
+@click.option("--print-schema", is_flag=True, help="Print the JSON Schema of the file.")
+def command(target: Target, output: Path, *, force: bool, print_schema: bool) -> None:
     """Write an inventory (symphony-doctor.toml) of the given or discovered nodes.
 
     Nodes come from --node, --local (the default) and --docker, and from the routes and advertised addresses of these
@@ -154,7 +153,7 @@ def _init(output: Path, *, force: bool, print_schema: bool, **options: Any) -> N
     if os.path.lexists(output) and not force:
         raise UsageError(f"{output} already exists. Use --force to replace it, or --output FILE")
     check_writable(output)
-    request, known = _request(options), new_secrets()
+    request, known = _request(replace(target, no_inventory=True)), new_secrets()
     cluster = run_interruptible(observe(request, known))
     if request.network:
         further = advertised(request, cluster)
@@ -173,22 +172,15 @@ def _init(output: Path, *, force: bool, print_schema: bool, **options: Any) -> N
     click.echo(f"Created {output}. `symphony-doctor run` now uses it", err=True)
 
 
-def _request(options: dict[str, Any]) -> Request:
-    given: dict[str, Any] = {
-        **options,
-        "logs": (),
-        "bundles": (),
-        "inventory": None,
-        "no_inventory": True,
-        "profile": None,
-    }
-    if any(options[name] not in {None, False, ()} for name in _WHERE):
-        return request_of(**given)
+def _request(target: Target) -> Request:
+    named = (target.ssh, target.docker, target.kubernetes, target.login.context)
+    if target.nodes or target.local or target.login.servers or any(each is not None for each in named):
+        return request_of(target)
     try:
-        return request_of(**{**given, "local": True})
+        return request_of(replace(target, local=True))
     except UsageError as nowhere:
         try:
-            return request_of(**given)
+            return request_of(target)
         except DoctorError:
             raise nowhere from None
 
@@ -200,21 +192,3 @@ async def _with_further(request: Request, urls: tuple[str, ...], known: Secrets)
     further = tuple(server_address(url, "connect_urls") for url in urls)
     again = replace(request, servers=(*request.servers, *further))
     return again, await observe(again, known)
-
-
-command = click.Command("init", callback=_init, help=_init.__doc__)
-for _option in OPTIONS:
-    _option(command)
-command.params = [
-    *(parameter for parameter in command.params if parameter.name in _TAKEN),
-    click.Option(
-        ["--output"],
-        metavar="FILE",
-        type=UserPath(dir_okay=False),
-        default=NAME,
-        show_default=True,
-        help="File to write.",
-    ),
-    click.Option(["--force"], is_flag=True, help="Replace an existing file."),
-    click.Option(["--print-schema"], is_flag=True, help="Print the JSON Schema of the file."),
-]

@@ -15,7 +15,7 @@ from symphony_doctor.changes.repair_options import DEFAULT_SERVICE
 from symphony_doctor.cli.completion import complete_directory
 from symphony_doctor.cli.inventory import each_of, load_inventory, named_node
 from symphony_doctor.cli.options import DURATION
-from symphony_doctor.cli.service_option import by_name, service_option
+from symphony_doctor.cli.repair_options import JOURNAL, SERVICE, by_name
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
@@ -53,7 +53,7 @@ _FILE = UserPath()
     is_flag=True,
     help="For accounts without credentials, use a temporary signing key. Needs an operator seed in symphony.config.",
 )
-@service_option()
+@SERVICE
 @click.option(
     "--address",
     "addresses",
@@ -69,7 +69,7 @@ _FILE = UserPath()
 @click.option("--tlscert", metavar="FILE", type=_FILE, help="Client certificate file.")
 @click.option("--tlskey", metavar="FILE", type=_FILE, help="Key file for --tlscert.")
 @click.option("--no-inventory", is_flag=True, help="Do not use an inventory.")
-@click.option("--journal", metavar="DIR", type=_FILE, help="Directory of the join record.")
+@JOURNAL
 @click.option(
     "--timeout",
     type=DURATION,

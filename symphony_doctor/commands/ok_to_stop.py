@@ -9,12 +9,13 @@ import click
 
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.option_groups import GroupedCommand, hide_options
-from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.options import JSON
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.second_sample import sampled_again
@@ -25,8 +26,8 @@ NO, UNKNOWN = 1, 3
 @click.command("ok-to-stop", cls=GroupedCommand)
 @click.argument("names", metavar="NODE...", nargs=-1, required=True, shell_complete=complete_nodes)
 @evidence_options(samples=1)
-@click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
-def command(request: Request, names: tuple[str, ...], *, is_json: bool) -> int:
+@JSON
+def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     """Check whether NODEs can be stopped now, for example for an upgrade.
 
     The cluster must keep its quorum, and every stream and durable consumer must stay available. Neither the stop nor
@@ -41,6 +42,7 @@ def command(request: Request, names: tuple[str, ...], *, is_json: bool) -> int:
     from symphony_doctor.reports.stopping import stopping_document, stopping_lines
     from symphony_doctor.safety.stopping import stopping
 
+    request = request_of(target)
     known = new_secrets()
     cluster = run_interruptible(observe(request, known))
     if missing := [name for name in names if cluster.node(name) is None]:

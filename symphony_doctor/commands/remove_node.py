@@ -5,64 +5,43 @@ from __future__ import annotations
 import json
 import sys
 from functools import partial
-from pathlib import Path
 
 import click
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.repair_options import read_repair_options
-from symphony_doctor.cli.request import evidence_options
-from symphony_doctor.cli.service_option import service_option
-from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.cli.options import JSON
+from symphony_doctor.cli.repair_options import (
+    ACCOUNT_ACCESS,
+    ALLOW_PAUSE,
+    DRY_RUN,
+    SERVICE,
+    YES,
+    YES_DESTRUCTIVE,
+    change_options,
+)
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.console.prompts import confirm, confirm_by_name
 from symphony_doctor.errors import UsageError
-from symphony_doctor.sources.request import Request
 
 
 @click.command("remove-node", cls=GroupedCommand)
 @click.argument("name", metavar="NODE", shell_complete=complete_nodes)
 @evidence_options(samples=1)
-@click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
-@click.option("--yes", is_flag=True, help="Apply the plan without confirmation, unless it loses data.")
-@click.option(
-    "--yes-destructive",
-    multiple=True,
-    metavar="NAME",
-    shell_complete=complete_nodes,
-    help="Confirm the loss of data that the removal of the node NAME causes.",
+@change_options(
+    DRY_RUN,
+    YES,
+    YES_DESTRUCTIVE.but(help="Confirm the loss of data that the removal of the node NAME causes."),
+    *ACCOUNT_ACCESS,
+    SERVICE,
 )
-@click.option("--allow-pause", is_flag=True, help="Accept that streams with 1 or 2 replicas pause with their node.")
-@click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
-@click.option(
-    "--repair-creds",
-    multiple=True,
-    metavar="FILE",
-    type=UserPath(),
-    help="Credentials file of an account with streams (repeatable).",
-)
-@click.option(
-    "--temporary-keys",
-    is_flag=True,
-    help="For accounts without credentials, use a temporary signing key. Needs an operator seed in symphony.config.",
-)
-@service_option()
-@click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
-def command(
-    request: Request,
-    name: str,
-    dry_run: bool,
-    yes: bool,
-    yes_destructive: tuple[str, ...],
-    allow_pause: bool,
-    journal: Path | None,
-    repair_creds: tuple[Path, ...],
-    temporary_keys: bool,
-    services: tuple[str, ...],
-    is_json: bool,
-) -> int:
+@ALLOW_PAUSE
+@JSON
+def command(target: Target, name: str, options: RepairOptions, allow_pause: bool, is_json: bool) -> int:
     """Remove NODE from the cluster without losing data.
 
     Streams and consumers with a single copy get more replicas first, or move to another node. Then NODE is stopped and
@@ -82,18 +61,16 @@ def command(
     from symphony_doctor.workflows.fix import RepairSetting, print_message, with_absolute_paths
     from symphony_doctor.workflows.remove_node import NodeRemoval
 
+    request = request_of(target)
     if not request.network or request.bundles:
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
-    options = read_repair_options(
-        dry_run, yes, yes_destructive, journal, repair_creds, (), services=services, temporary_keys=temporary_keys
-    )
     known = new_secrets()
     setting = RepairSetting(with_absolute_paths(request), load_checks((), request.judging).checks, known, providers(()))
 
     def tell(text: str) -> None:
         print_message(text, known, partial(click.echo, err=is_json))
 
-    removal = NodeRemoval(name, setting, options, tell, partial(_agrees, yes=yes), allows_pause=allow_pause)
+    removal = NodeRemoval(name, setting, options, tell, partial(_agrees, yes=options.yes), allows_pause=allow_pause)
     result = run_interruptible(removal.run())
     tell(result_text(result))
     if is_json:

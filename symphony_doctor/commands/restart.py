@@ -5,24 +5,28 @@ from __future__ import annotations
 import json
 import sys
 from functools import partial
-from pathlib import Path
-from typing import Any, Final
 
 import click
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import DURATION
-from symphony_doctor.cli.repair_options import read_repair_options
-from symphony_doctor.cli.request import EVIDENCE, request_of
-from symphony_doctor.cli.service_option import service_option
-from symphony_doctor.commands import run as diagnosis
+from symphony_doctor.cli.options import JSON, WAIT
+from symphony_doctor.cli.repair_options import (
+    ACCOUNT_ACCESS,
+    ALLOW_PAUSE,
+    DRY_RUN,
+    SERVICE,
+    YES,
+    YES_DESTRUCTIVE,
+    change_options,
+)
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import RUNNING_CLUSTER
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.console.prompts import confirm, confirm_by_name
 from symphony_doctor.errors import UsageError
-
-_UNUSED: Final[dict[str, Any]] = {"offline": False, "debug_pods": None}
 
 
 @click.command("restart", cls=GroupedCommand)
@@ -33,27 +37,19 @@ _UNUSED: Final[dict[str, Any]] = {"offline": False, "debug_pods": None}
     metavar="COMMAND",
     help="Shell command to run on the host of each node while it is down. It can contain {node} and {directory}.",
 )
-@click.option("--allow-pause", is_flag=True, help="Accept that streams with 1 or 2 replicas pause with their node.")
+@ALLOW_PAUSE
 @click.option("--allow-unknown", is_flag=True, help="Accept that the doctor cannot see all streams and replicas.")
-@click.option(
-    "--wait",
-    type=DURATION,
-    metavar="D",
-    help="Time for a node to return, or to load or fetch more data.  [default: 3m]",
-)
+@WAIT.but(help="Time for a node to return, or to load or fetch more data.  [default: 3m]")
 @click.option("--no-resume", is_flag=True, help="Do not skip the nodes that an unfinished call has restarted.")
-@click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
-@click.option("--yes", is_flag=True, help="Apply the plan without confirmation, unless it loses data.")
-@click.option(
-    "--yes-destructive",
-    multiple=True,
-    metavar="NAME",
-    shell_complete=complete_nodes,
-    help="Confirm the loss of the data that is only in the memory of node NAME.",
+@change_options(
+    DRY_RUN,
+    YES,
+    YES_DESTRUCTIVE.but(help="Confirm the loss of the data that is only in the memory of node NAME."),
+    *ACCOUNT_ACCESS,
+    SERVICE,
 )
-@click.option("--temporary-keys", is_flag=True, help="Move leaders of accounts without credentials by a temporary key.")
-@click.option("--json", "is_json", is_flag=True, help="Machine-readable result; progress goes to standard error.")
-@service_option()
+@JSON.but(help="Machine-readable result; progress goes to standard error.")
+@RUNNING_CLUSTER
 def command(
     names: tuple[str, ...],
     *,
@@ -62,15 +58,9 @@ def command(
     allow_unknown: bool,
     wait: float | None,
     no_resume: bool,
-    dry_run: bool,
-    yes: bool,
-    yes_destructive: tuple[str, ...],
-    temporary_keys: bool,
     is_json: bool,
-    services: tuple[str, ...],
-    journal: Path | None,
-    repair_creds: tuple[Path, ...],
-    **options: Any,  # noqa: ANN401 - as click hands them over
+    target: Target,
+    options: RepairOptions,
 ) -> int:
     """Restart NODEs, or all nodes, one at a time and without a loss of data.
 
@@ -94,30 +84,22 @@ def command(
 
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")
-    request, known = request_of(**options, **_UNUSED, load_balancers=(), logs=(), bundles=()), new_secrets()
-    repair_options = read_repair_options(
-        dry_run, yes, yes_destructive, journal, repair_creds, (), services=services, temporary_keys=temporary_keys
-    )
-    consent = Consent(allow_pause, allow_unknown, repair_options.confirmed)
+    request, known = request_of(target), new_secrets()
+    consent = Consent(allow_pause, allow_unknown, options.confirmed)
     tell = partial(print_message, known=known, notify=partial(click.echo, err=is_json))
     restart = RollingRestart(
         RepairSetting(with_absolute_paths(request), load_checks((), request.judging).checks, known),
-        repair_options,
+        options,
         RestartOptions(names, while_down or "", consent, WITHIN if wait is None else wait, resumes=not no_resume),
         tell,
-        lambda question: yes or _agrees(question),
-        lambda name: not yes and sys.stdin.isatty() and confirm_by_name(f"Lose this data on {name}", name),
+        lambda question: options.yes or _agrees(question),
+        lambda name: not options.yes and sys.stdin.isatty() and confirm_by_name(f"Lose this data on {name}", name),
     )
     result = run_interruptible(restart.run())
     tell(result.message)
     if is_json:
         write_clean(f"{json.dumps(msgspec.to_builtins(result), indent=2)}\n", known)
     return result.status
-
-
-command.params += (
-    each for each in diagnosis.command.params if each.name in {*EVIDENCE, "journal", "repair_creds"} - {*_UNUSED}
-)
 
 
 def _agrees(question: str) -> bool:

@@ -11,18 +11,29 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any, Never, TypeVar
+from typing import TYPE_CHECKING, Final, Never
 
 import click
+from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.baseline import BASELINE, narrow
 from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import DURATION, codes
-from symphony_doctor.cli.repair_options import add_repair_options, read_repair_options
-from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.options import DURATION, NO_COLOR, OUTPUT, WAIT, Option, OptionSet, codes
+from symphony_doctor.cli.repair_options import (
+    ACCOUNT_ACCESS,
+    DRY_RUN,
+    LOST,
+    SERVICE,
+    YES,
+    YES_DESTRUCTIVE,
+    change_options,
+)
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.checks import CHECKS_DIR
 from symphony_doctor.console.interrupts import run_interruptible
@@ -44,7 +55,8 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.check_selection import choose, load_checks, not_loaded, providers
 from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, write
 
-F = TypeVar("F", bound=Callable[..., Any])
+if TYPE_CHECKING:
+    from symphony_doctor.reports.json_v1 import ReportV1
 
 _MOST_CHANGES = 6
 _KEPT = 10
@@ -58,25 +70,117 @@ _CLEARED = "\x1b[H\x1b[2J\x1b[3J"
 """Cursor home, screen and what was scrolled out cleared (ECMA-48, xterm)."""
 
 
-def watch_options(function: F) -> F:
-    """Add the options of looking again and again."""
-    every = click.option(
+class ReportOptions(Struct, frozen=True):
+    """The options that select checks and shape their report."""
+
+    fail_on: str
+    format_: str
+    output: Path | None
+    baseline: ReportV1 | None
+    no_color: bool
+    verbose: int
+    quiet: bool
+    selected: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
+    checks_directories: tuple[Path, ...] = ()
+    wait: float | None = None
+
+    def write(self, report: Report, known: Secrets) -> None:
+        """Write the report to its file or to standard output."""
+        verbosity = -1 if self.quiet else self.verbose + bool(self.verbose and is_debugging())
+        write(report, known, format_=self.format_, output=self.output, color=not self.no_color, verbosity=verbosity)
+
+    def finish(self, report: Report, known: Secrets, *, has_failed_repair: bool = False) -> int:
+        """Write the final report, and return the exit status."""
+        report = narrow(report, self.baseline)
+        self.write(report, known)
+        return exit_status(report, Severity[self.fail_on.upper()], self.format_, has_failed_repair=has_failed_repair)
+
+
+class WatchOptions(Struct, frozen=True):
+    """The options that repeat a diagnosis."""
+
+    watch: bool = False
+    every: float | None = None
+    capture: Path | None = None
+    keep: int | None = None
+
+
+REPORT: Final = OptionSet(
+    "reporting",
+    ReportOptions,
+    Option(
+        "--fail-on",
+        type=click.Choice([severity.word for severity in Severity]),
+        default=Severity.ERROR.word,
+        show_default=True,
+        help="Exit 1 at this severity or higher.",
+    ),
+    Option(
+        "-o",
+        "--format",
+        "format_",
+        type=click.Choice(sorted(FORMATS)),
+        default="terminal",
+        show_default=True,
+        help="Format of the report.",
+    ),
+    Option("--json", "format_", flag_value="json", help="Same as --format json."),
+    OUTPUT.but(help="File to write the report to."),
+    BASELINE,
+    NO_COLOR,
+    Option("-v", "--verbose", count=True, help="Show evidence and skipped checks."),
+    Option("-q", "--quiet", is_flag=True, help="Print only the verdict."),
+)
+CHECKS_AND_REPORT: Final = REPORT.plus(
+    Option(
+        "--select",
+        "selected",
+        multiple=True,
+        metavar="CODES",
+        shell_complete=complete_codes,
+        help="Run only these checks; prefixes work: RT,JS001. For a repair, also the ID of a finding.",
+    ),
+    Option(
+        "--ignore",
+        "ignored",
+        multiple=True,
+        metavar="CODES",
+        shell_complete=complete_codes,
+        help="Do not run these checks.",
+    ),
+    CHECKS_DIR,
+    WAIT,
+)
+WATCH: Final = OptionSet(
+    "watching",
+    WatchOptions,
+    Option("--watch", is_flag=True, help="Repeat the diagnosis until Ctrl-C."),
+    Option(
         "--every",
         type=DURATION,
         metavar="S",
         help="With --watch: time between two diagnoses.  [default: 5s; up to 60s while a large cluster is healthy]",
-    )
-    capture = click.option(
+    ),
+    Option(
         "--capture",
         metavar="DIR",
         type=UserPath(file_okay=False),
         help="With --watch: write a bundle to DIR whenever a root cause appears.",
-    )
-    keep = click.option(
+    ),
+    Option(
         "--keep", type=click.IntRange(1), metavar="N", help=f"With --capture: keep the newest N.  [default: {_KEPT}]"
-    )
-    watch = click.option("--watch", is_flag=True, help="Repeat the diagnosis until Ctrl-C.")
-    return watch(every(capture(keep(function))))
+    ),
+)
+FIX: Final = Option("--fix", is_flag=True, help="Repair the cluster. Shows the plan and asks first.")
+REPAIRS: Final = change_options(
+    DRY_RUN.but(help="With --fix: show the plan without changing anything."),
+    YES,
+    YES_DESTRUCTIVE,
+    *ACCOUNT_ACCESS,
+    Option("--restart", is_flag=True, help="With --fix: restart nodes if a repair needs it, one at a time."),
+    SERVICE,
+)
 
 
 def check(*, others: dict[str, bool]) -> None:
@@ -159,71 +263,11 @@ def _processor_seconds() -> float:
 
 @click.command("run", cls=GroupedCommand)
 @evidence_options(samples=1)
-@click.option(
-    "--select",
-    "selected",
-    multiple=True,
-    metavar="CODES",
-    shell_complete=complete_codes,
-    help="Run only these checks; prefixes work: RT,JS001. For a repair, also the ID of a finding.",
-)
-@click.option(
-    "--ignore",
-    "ignored",
-    multiple=True,
-    metavar="CODES",
-    shell_complete=complete_codes,
-    help="Do not run these checks.",
-)
-@CHECKS_DIR
-@click.option(
-    "--fail-on",
-    type=click.Choice([severity.word for severity in Severity]),
-    default=Severity.ERROR.word,
-    show_default=True,
-    help="Exit 1 at this severity or higher.",
-)
-@click.option(
-    "-o",
-    "--format",
-    "format_",
-    type=click.Choice(sorted(FORMATS)),
-    default="terminal",
-    show_default=True,
-    help="Format of the report.",
-)
-@click.option("--json", "format_", flag_value="json", help="Same as --format json.")
-@click.option("--output", metavar="FILE", type=UserPath(dir_okay=False), help="File to write the report to.")
-@click.option("--wait", type=DURATION, metavar="D", help="Retry until healthy, for at most D.")
-@watch_options
-@BASELINE
-@click.option("--no-color", is_flag=True, help="Disable colours, like NO_COLOR in the environment.")
-@click.option("-v", "--verbose", count=True, help="Show evidence and skipped checks.")
-@click.option("-q", "--quiet", is_flag=True, help="Print only the verdict.")
-@click.option("--fix", is_flag=True, help="Repair the cluster. Shows the plan and asks first.")
-@add_repair_options
-def command(
-    request: Request,
-    selected: tuple[str, ...],
-    ignored: tuple[str, ...],
-    checks_directories: tuple[Path, ...],
-    fail_on: str,
-    format_: str,
-    output: Path | None,
-    wait: float | None,
-    watch: bool,
-    every: float | None,
-    capture: Path | None,
-    keep: int | None,
-    no_color: bool,
-    verbose: int,
-    quiet: bool,
-    fix: bool,
-    baseline: Any = None,  # noqa: ANN401 - a ReportV1, which is imported late
-    saved: Path | None = None,
-    say_on_stdout: bool = False,  # noqa: FBT002 - by name, from fix
-    **repairs: Any,  # noqa: ANN401 - as click hands them over
-) -> int:
+@CHECKS_AND_REPORT
+@WATCH
+@FIX
+@REPAIRS.plus(LOST)
+def command(target: Target, reporting: ReportOptions, watching: WatchOptions, options: RepairOptions, fix: bool) -> int:
     """Diagnose a cluster from its node directories, its NATS servers, or both.
 
     \b
@@ -234,46 +278,58 @@ def command(
       symphony-doctor run --node /opt/symphony --creds system.creds --fix
       symphony-doctor run --node /opt/symphony --creds system.creds --watch
     """  # noqa: D301 - \b keeps click from joining lines
+    return diagnose(request_of(target), reporting, watching, options, fix=fix)
+
+
+def diagnose(
+    request: Request,
+    reporting: ReportOptions,
+    watching: WatchOptions,
+    options: RepairOptions,
+    *,
+    fix: bool,
+    say_on_stdout: bool = False,
+) -> int:
+    """Diagnose, watch or repair a cluster, and return the exit status."""
+    format_, output, wait = reporting.format_, reporting.output, reporting.wait
+    watch, capture, keep = watching.watch, watching.capture, watching.keep
     if request.bundles and (fix or wait):
         raise UsageError("--bundle contains past data and cannot be used with --wait, --fix or fix")
-    unused = {"--dry-run": repairs["dry_run"], "--yes": repairs["yes"], "--restart": repairs["restart"]}
+    unused = {"--dry-run": options.dry_run, "--yes": options.yes, "--restart": options.restart}
     if not fix and any(unused.values()):
         raise UsageError(f"{next(name for name, is_given in unused.items() if is_given)} works only with --fix")
     if (capture is not None and not watch) or (keep is not None and capture is None):
         raise UsageError("--keep works only with --capture" if capture is None else "--capture works only with --watch")
-    verbosity = -1 if quiet else verbose + bool(verbose and is_debugging())
     if watch:
         if format_ != "terminal" and output is None:
             raise UsageError("--watch with --format also needs --output FILE, which is replaced after each diagnosis")
-        bundle, is_narrowed = bool(request.bundles), baseline is not None
+        bundle, is_narrowed = bool(request.bundles), reporting.baseline is not None
         check(others={"--fix": fix, "--wait": bool(wait), "--bundle": bundle, "--baseline": is_narrowed})
-    loaded = load_checks(checks_directories, request.judging)
-    findings = frozenset(each for each in codes(selected) if _FINDING.fullmatch(each))
+    loaded = load_checks(reporting.checks_directories, request.judging)
+    findings = frozenset(each for each in codes(reporting.selected) if _FINDING.fullmatch(each))
     if findings and not fix:
         raise UsageError(f"--select {min(findings)} is the ID of a finding, which works only with fix. Use its code")
-    wanted = [each.partition("-")[0] if each in findings else each for each in codes(selected)]
-    checks = choose(loaded, wanted, codes(ignored))
+    wanted = [each.partition("-")[0] if each in findings else each for each in codes(reporting.selected)]
+    checks = choose(loaded, wanted, codes(reporting.ignored))
     if output is not None:
         check_writable(output)
-    repair_options = replace(read_repair_options(**repairs, saved=saved), findings=findings)
+    repair_options = replace(options, findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
     known, problems, has_failed = new_secrets(), not_loaded(loaded), False
     run_checks = partial(diagnose_cluster, checks=checks, known=known, problems=problems)
     if fix:
         from symphony_doctor.workflows.fix import RepairSetting, diagnose_and_repair
 
-        setting = RepairSetting(request, loaded.checks, known, providers(checks_directories))
+        setting = RepairSetting(request, loaded.checks, known, providers(reporting.checks_directories))
         is_shown = format_ == "terminal" and output is None
         tell = partial(click.echo, err=not say_on_stdout)
         report, has_failed = run_interruptible(
             diagnose_and_repair(setting, repair_options, checks, problems, wait or 0.0, tell, is_shown=is_shown)
         )
     elif watch:
-        save = partial(write, known=known, format_=format_, output=output, verbosity=verbosity) if output else None
-        watching = partial(keep_watching, run_checks, request, known, every=every, color=not no_color, save=save)
-        run_interruptible(watching(capture=_capturing(capture, keep or _KEPT, request, known)))
+        save = partial(reporting.write, known=known) if output else None
+        repeat = partial(keep_watching, run_checks, request, known, every=watching.every, color=not reporting.no_color)
+        run_interruptible(repeat(save=save, capture=_capturing(capture, keep or _KEPT, request, known)))
     else:
         report = run_interruptible(run_checks(request, wait=wait or 0.0, stoppable=True))
-    report = narrow(report, baseline)
-    write(report, known, format_=format_, output=output, color=not no_color, verbosity=verbosity)
-    return exit_status(report, Severity[fail_on.upper()], format_, has_failed_repair=has_failed)
+    return reporting.finish(report, known, has_failed_repair=has_failed)

@@ -7,10 +7,10 @@ import sys
 
 import click
 
-from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
-from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 
@@ -19,7 +19,7 @@ UNPROVEN = 3
 
 @click.command("self-test")
 @evidence_options(samples=1)
-def command(request: Request) -> int:
+def command(target: Target) -> int:
     """Show which data the current access provides, which checks are skipped, and which options would enable them.
 
     Accepts the options of `run`. Exit status 0 if all requested data is available, 3 if some is missing.
@@ -31,6 +31,7 @@ def command(request: Request) -> int:
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.reports.access import access_page
 
+    request = request_of(target)
     known = new_secrets()
     loaded = load_checks((), request.judging)
     diagnosis = diagnose_with_snapshot(request, loaded.checks, known, problems=not_loaded(loaded))

@@ -8,12 +8,13 @@ import sys
 import click
 from msgspec.structs import replace
 
-from symphony_doctor.cli.request import evidence_options
+from symphony_doctor.cli.options import JSON
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.formats.secrets.document_texts import Form
-from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
@@ -33,8 +34,8 @@ _PIPE_WIDTH = 10_000
 )
 @click.option("--stream", "names", multiple=True, metavar="NAME", help="Only these streams, such as 'KV_symphony_*'.")
 @click.option("--faulty", is_flag=True, help="Only streams with a fault.")
-@click.option("--json", "as_json", is_flag=True, help="Machine-readable output.")
-def command(request: Request, accounts: tuple[str, ...], names: tuple[str, ...], faulty: bool, as_json: bool) -> int:
+@JSON
+def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], faulty: bool, is_json: bool) -> int:
     """List all streams with expected and actual replicas, leader, lag, size and consumers.
 
     Exit status 3 if some streams could not be read.
@@ -53,6 +54,7 @@ def command(request: Request, accounts: tuple[str, ...], names: tuple[str, ...],
         unknown_stream_lines,
     )
 
+    request = request_of(target)
     known = new_secrets()
     cluster = with_assigned_streams(run_interruptible(observe(replace(request, reads_meta_log=True), known)))
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else _PIPE_WIDTH
@@ -60,9 +62,9 @@ def command(request: Request, accounts: tuple[str, ...], names: tuple[str, ...],
     with checking_notice(cluster):
         rows = stream_rows(cluster, placements_of(cluster), Filter(accounts, names, faulty))
         document = (
-            streams_json(cluster, rows) if as_json else list_streams(cluster, rows, problems=missing, width=width)
+            streams_json(cluster, rows) if is_json else list_streams(cluster, rows, problems=missing, width=width)
         )
-    write_clean(document, known, form=Form.QUOTED if as_json else Form.PLAIN)
-    for line in missing if as_json else ():
+    write_clean(document, known, form=Form.QUOTED if is_json else Form.PLAIN)
+    for line in missing if is_json else ():
         click.echo(line, err=True)
     return UNPROVEN if any(unknown_stream_lines(cluster, asked=True)) or not cluster.nodes else 0

@@ -12,9 +12,10 @@ import click
 
 from symphony_doctor.changes.journal import default_directory
 from symphony_doctor.cli.option_groups import GroupedCommand, hide_options
-from symphony_doctor.cli.options import DURATION
-from symphony_doctor.cli.request import evidence_options
-from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.cli.options import DURATION, JSON, NO_COLOR
+from symphony_doctor.cli.repair_options import JOURNAL
+from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.formats.secrets.document_texts import Form
@@ -22,7 +23,6 @@ from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.reports._words import ascii_only, one_line
 from symphony_doctor.reports.text.timeline import timeline_screen
 from symphony_doctor.reports.timeline_json import timeline_document
-from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.timeline import When, past_of
 
@@ -57,12 +57,12 @@ class _When(click.ParamType[When]):
     help="Begin: a time, or how long before --until.",
 )
 @click.option("--until", type=_When(), metavar="T", help="End: a time, or how long ago.  [default: now]")
-@click.option("--journal", metavar="DIR", type=UserPath(), help="Directory of the repair journal.")
-@click.option("--json", "is_json", is_flag=True, help="Machine-readable output.")
+@JOURNAL
+@JSON
 @click.option("-v", "--verbose", is_flag=True, help="Show every event of each episode.")
-@click.option("--no-color", is_flag=True, help="Disable colours, like NO_COLOR in the environment.")
+@NO_COLOR
 def command(
-    request: Request,
+    target: Target,
     since: When,
     until: When | None,
     journal: Path | None,
@@ -80,7 +80,7 @@ def command(
       symphony-doctor timeline --since 2h --until 2026-12-24T03:00+01:00
       symphony-doctor timeline --bundle node1.tar.gz --bundle node2.tar.gz
     """  # noqa: D301 - \b keeps click from joining lines
-    known = new_secrets()
+    request, known = request_of(target), new_secrets()
     # the repairs of this machine are not those of somebody else's bundle
     repairs = journal or (None if request.bundles else default_directory(request.environment))
     timeline, cluster = run_interruptible(past_of(request, since, until or When(0.0, is_relative=True), repairs, known))

@@ -1,0 +1,153 @@
+"""The options that select a cluster and give access to it. A command gets them as one ``target``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from symphony_doctor.cli.completion import complete_directory, complete_file
+from symphony_doctor.cli.login import LoginOptions
+from symphony_doctor.cli.options import DURATION, Option, OptionSet
+from symphony_doctor.cli.request import Target
+from symphony_doctor.cli.user_path import UserPath
+
+SUDO: Final = Option("--sudo", is_flag=True, help="Read nodes through SSH with passwordless sudo.")
+NO_SEEDS: Final = Option("--no-seeds", is_flag=True, help="Do not make users from the seeds in symphony.config.")
+DEBUG_PODS: Final = Option(
+    "--debug-pods",
+    is_flag=False,
+    flag_value="",
+    metavar="[IMAGE]",
+    help="Read the volumes of pods that do not run or have no shell, through temporary pods.",
+)
+URL: Final = Option(
+    "--url",
+    "urls",
+    multiple=True,
+    metavar="URL",
+    help="Public address of the cluster: https://HOST, wss://HOST/PATH or nats://HOST:PORT (repeatable).",
+)
+LOAD_BALANCER: Final = Option(
+    "--load-balancer",
+    "load_balancers",
+    multiple=True,
+    metavar="FILE",
+    type=UserPath(),
+    help="Configuration of nginx, HAProxy, Caddy or Traefik, or a Compose file with Traefik labels (repeatable).",
+)
+OFFLINE: Final = Option(
+    "--offline", is_flag=True, help="Do not use the network, except to read nodes on other hosts and in containers."
+)
+GENTLE: Final = Option("--gentle", is_flag=True, help="Pause between requests to spare a busy cluster. Takes longer.")
+INVENTORY: Final = (
+    Option(
+        "--inventory",
+        metavar="FILE",
+        type=UserPath(),
+        help="Inventory file.  [default: symphony-doctor.toml here, in a parent directory or in the configuration "
+        "directory]",
+    ),
+    Option("--no-inventory", is_flag=True, help="Do not use an inventory."),
+    Option("--profile", metavar="NAME", help="Profile of the inventory to use."),
+)
+
+
+_LOGIN: Final = OptionSet(
+    "login",
+    LoginOptions,
+    Option("-s", "--server", "servers", multiple=True, metavar="URL[,URL]", help="Client addresses of NATS servers."),
+    Option(
+        "--creds",
+        multiple=True,
+        metavar="FILE",
+        type=UserPath(readable=False),
+        help="Credentials file, best of the system account (repeatable).",
+    ),
+    Option("--nkey", metavar="FILE", type=UserPath(), help="File with the nkey seed of a user."),
+    Option("--context", metavar="NAME", help="Context of the nats command line."),
+    Option("--tlsca", metavar="FILE", type=UserPath(), help="CA certificate file."),
+    Option("--tlscert", metavar="FILE", type=UserPath(), help="Client certificate file."),
+    Option("--tlskey", metavar="FILE", type=UserPath(), help="Key file for --tlscert."),
+)
+
+ACCESS: Final = OptionSet(
+    "target",
+    Target,
+    Option(
+        "--ssh",
+        is_flag=False,
+        flag_value="",
+        metavar="[USER]",
+        help="Read the other nodes, too: through SSH, at the hosts that the routes name.",
+    ),
+    SUDO,
+    _LOGIN,
+    Option("--timeout", type=DURATION, default=5.0, metavar="S", help="Timeout for each node.  [default: 5s]"),
+)
+"""How nodes and servers are reached."""
+
+NODES: Final = ACCESS.plus(
+    Option(
+        "--node",
+        "nodes",
+        multiple=True,
+        metavar="[NAME=]DIR",
+        shell_complete=complete_directory,
+        help="Symphony directory of a node: local, ssh://[USER@]HOST[:PORT]/DIR, docker://CONTAINER/DIR or "
+        "k8s://NAMESPACE/POD[:CONTAINER]/DIR (repeatable).",
+    ),
+    Option("--local", is_flag=True, help="Find nodes on this machine: systemd units, processes, common directories."),
+    Option(
+        "--docker",
+        is_flag=False,
+        flag_value="",
+        metavar="[PROJECT]",
+        help="Find nodes of the Compose project here, or of PROJECT (name or file).",
+    ),
+    Option(
+        "--kubernetes",
+        is_flag=False,
+        flag_value="",
+        metavar="[NAMESPACE]",
+        help="Find nodes in the pods of the current kubectl context, or of NAMESPACE.",
+    ),
+)
+RUNNING_CLUSTER: Final = NODES.plus(*INVENTORY, NO_SEEDS)
+
+
+def evidence_options(*, samples: int) -> OptionSet:
+    """Return all options that select evidence. ``samples`` is the default of ``--samples``."""
+    return RUNNING_CLUSTER.plus(
+        DEBUG_PODS,
+        URL,
+        LOAD_BALANCER,
+        Option(
+            "--log",
+            "logs",
+            multiple=True,
+            metavar="[NAME=]FILE",
+            shell_complete=complete_file,
+            help="A log of one node or several: of nats-server, journalctl, docker, kubectl, "
+            "stern, syslog (repeatable).",
+        ),
+        Option(
+            "--bundle",
+            "bundles",
+            multiple=True,
+            metavar="FILE",
+            type=UserPath(),
+            help="Support bundle from `bundle collect` (repeatable, one for each node).",
+        ),
+        OFFLINE,
+        GENTLE,
+        Option(
+            "--samples",
+            type=click.IntRange(1, 20),
+            default=samples,
+            show_default=True,
+            metavar="N",
+            help="Query the servers N times, to see whether replicas catch up or fall behind.",
+        ),
+        Option("--interval", type=DURATION, default=5.0, metavar="S", help="Time between two samples.  [default: 5s]"),
+    )
