@@ -12,9 +12,9 @@ import msgspec
 
 from symphony_doctor.backup.save_plan import NO_ACCESS, SavePlan
 from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import cut_middle, first_few, plural
-from symphony_doctor.reports._words import one_line
 from symphony_doctor.sources.backups import Backup
 
 _MOST: Final = 8

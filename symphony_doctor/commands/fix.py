@@ -83,8 +83,8 @@ hide_options(command, "bundles", "watch", "every", "capture", "keep")
 def log(journal: Path | None) -> None:
     """List all planned, completed and interrupted steps, oldest first."""
     from symphony_doctor.changes.journal import default_directory
+    from symphony_doctor.formats.printable import one_line
     from symphony_doctor.remedies.history import history
-    from symphony_doctor.reports._words import one_line
     from symphony_doctor.workflows.fix import open_journal
 
     found = open_journal(journal or default_directory(os.environ), new_secrets())

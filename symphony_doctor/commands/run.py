@@ -42,10 +42,10 @@ from symphony_doctor.console.output import check_writable, is_colored, is_screen
 from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.changes import change_lines
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.deadline import pause_after

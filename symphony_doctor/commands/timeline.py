@@ -18,9 +18,10 @@ from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.evidence import Missing, State
-from symphony_doctor.reports._words import ascii_only, one_line
+from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.reports.text.timeline import timeline_screen
 from symphony_doctor.reports.timeline_json import timeline_document
 from symphony_doctor.workflows.diagnose import new_secrets

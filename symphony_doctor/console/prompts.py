@@ -10,11 +10,10 @@ from typing import Final
 import click
 
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.formats.printable import printable
+from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import Plan
-from symphony_doctor.reports._words import one_line
 
 _OFTEN: Final = 0.1
 

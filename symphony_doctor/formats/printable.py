@@ -32,3 +32,19 @@ def printable(text: str) -> str:
 def _visible(match: re.Match[str]) -> str:
     code = ord(match[0])
     return f"\\x{code:02x}" if code <= 0xFF else f"\\u{code:04x}"  # noqa: PLR2004
+
+
+_CI_COMMAND: Final = lazy_pattern(r"##(?=\[|vso\[|teamcity\[)|(?<![\w:])::(?=[a-z][a-z-]*(?: .*?)?::)")
+"""GitHub and Azure obey ``##[command]`` anywhere in the output, and GitHub ``::command::`` where a line begins."""
+
+
+def one_line(text: str) -> str:
+    """Return a text from elsewhere as one harmless line, in which no CI system finds a command of its own."""
+    if text.isascii() and text.isidentifier():
+        return text  # as most names
+    line = " ".join(printable(text).split())
+    return _CI_COMMAND.sub(_parted, line) if "##" in line or "::" in line else line
+
+
+def _parted(match: re.Match[str]) -> str:
+    return f"{match[0][0]} {match[0][1:]}"

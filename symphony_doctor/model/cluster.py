@@ -7,6 +7,7 @@ from bisect import bisect_left
 from enum import StrEnum
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.accounts import Account, AccountFile
@@ -377,3 +378,10 @@ if {*Node.__struct_fields__} - {"name", "known_from", "client_url", "directory"}
     raise AssertionError("Kind and the evidence fields of Node must name the same things")
 if not {kind.value for kind in CLUSTER_KINDS} <= {*Cluster.__struct_fields__}:
     raise AssertionError("CLUSTER_KINDS and the evidence fields of Cluster must name the same things")
+
+
+def with_earlier(cluster: Cluster, before: Cluster) -> Cluster:
+    """Return the cluster with an earlier sample."""
+    return replace(
+        cluster, earlier=Seen(replace(before, earlier=ONE_SAMPLE), "the server responses of an earlier sample")
+    )

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.overview import (
     FAULTY,
     Copy,
@@ -22,7 +23,7 @@ from symphony_doctor.model.overview import (
     RouteState,
     RouteView,
 )
-from symphony_doctor.reports._words import ago, elsewhere_words, listing, one_line, plural, shorten, unplaced_words
+from symphony_doctor.reports._words import ago, elsewhere_words, listing, plural, shorten, unplaced_words
 from symphony_doctor.reports.html.timeline import MOMENT_WORDS
 
 MOST_DRAWN: Final = 9

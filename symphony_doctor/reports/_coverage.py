@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.report import CheckResult, Report, Status
-from symphony_doctor.reports._words import listing, one_line
+from symphony_doctor.reports._words import listing
 
 _WORDS: Final = {
     Means.SYSTEM_CREDENTIALS: "system account, with {source}",

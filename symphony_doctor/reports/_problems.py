@@ -9,10 +9,11 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import Block, block_lines
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports._words import listing, one_line, paragraphs, plural, shorten
+from symphony_doctor.reports._words import listing, paragraphs, plural, shorten
 
 _ALIKE: Final = 3
 """From so many root findings of one check on, they are shown as one problem with its cases."""

@@ -11,6 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import NodeState, Verified
@@ -28,7 +29,7 @@ from symphony_doctor.model.report import (
 from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._coverage import access_words, counts
 from symphony_doctor.reports._problems import Problem, problems_of
-from symphony_doctor.reports._words import by_severity, listing, one_line, plural
+from symphony_doctor.reports._words import by_severity, listing, plural
 from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
 from symphony_doctor.reports.episode_words import headline_of, time_of_day, worst_incident
 from symphony_doctor.reports.fingerprint_help import fingerprint_help

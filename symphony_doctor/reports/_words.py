@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Final
 
-from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.formats.printable import printable
+from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.words import cut_middle, first_few
 from symphony_doctor.model.words import plural as plural  # noqa: PLC0414 - for the reports
@@ -43,23 +41,9 @@ def ago(at: float, now: float) -> str:
 
 ELLIPSIS: Final = "…"
 
-_CI_COMMAND: Final = lazy_pattern(r"##(?=\[|vso\[|teamcity\[)|(?<![\w:])::(?=[a-z][a-z-]*(?: .*?)?::)")
-"""GitHub and Azure obey ``##[command]`` anywhere in the output, and GitHub ``::command::`` where a line begins."""
 
 _KEY_LENGTH: Final = 24
 """A name longer than this is shortened where it stands in a list: a public key has 56 characters."""
-
-
-def one_line(text: str) -> str:
-    """Return a text from elsewhere as one harmless line, in which no CI system finds a command of its own."""
-    if text.isascii() and text.isidentifier():
-        return text  # as most names
-    line = " ".join(printable(text).split())
-    return _CI_COMMAND.sub(_parted, line) if "##" in line or "::" in line else line
-
-
-def _parted(match: re.Match[str]) -> str:
-    return f"{match[0][0]} {match[0][1:]}"
 
 
 def paragraphs(text: str) -> tuple[str, ...]:

@@ -6,12 +6,13 @@ import textwrap
 from collections.abc import Iterator
 from typing import Final
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
 from symphony_doctor.model.evidence import Evidence, Missing, State
 from symphony_doctor.model.report import Report, Status
 from symphony_doctor.reports._coverage import access_words
-from symphony_doctor.reports._words import ascii_only, one_line, plural
+from symphony_doctor.reports._words import ascii_only, plural
 
 _ROWS: Final[tuple[tuple[str, tuple[Kind, ...], str], ...]] = (
     (

@@ -11,13 +11,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.evidence import Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import CopyState, NodeState, Overview, Placement
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.reports._coverage import counts
-from symphony_doctor.reports._words import listing, one_line, plural
+from symphony_doctor.reports._words import listing, plural
 
 AREAS: Final = {
     "Nodes": ("QU", "SV", "K8", "LG001", "LG005"),

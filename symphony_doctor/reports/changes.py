@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._summary import one_line_verdict
-from symphony_doctor.reports._words import listing, one_line
+from symphony_doctor.reports._words import listing
 
 
 def change_lines(before: Report | None, now: Report) -> Iterator[str]:

@@ -6,9 +6,9 @@ import textwrap
 from collections.abc import Iterable
 from typing import Final
 
-from symphony_doctor.formats.printable import printable
+from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.model.check import Because, Check, Same
-from symphony_doctor.reports._words import one_line, plural
+from symphony_doctor.reports._words import plural
 
 _SHARED: Final = {
     Same.NODES: "on the same nodes",

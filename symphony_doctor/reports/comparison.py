@@ -8,8 +8,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.reports._words import ascii_only, listing, one_line, plural
+from symphony_doctor.reports._words import ascii_only, listing, plural
 from symphony_doctor.reports.json_v1 import FindingV1, ReportV1
 
 SCHEMA: Final = "symphony-doctor/compare/v1"

@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from symphony_doctor.compare import Difference, differences
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
-from symphony_doctor.reports._words import ascii_only, one_line, plural
+from symphony_doctor.reports._words import ascii_only, plural
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
 
 SCHEMA: Final = "symphony-doctor/diff/v1"

@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Final
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.timeline import UNPLANNED, Episode, Event, EventKind, Lane, Scope, Timeline
-from symphony_doctor.reports._words import clock, duration, listing, one_line, plural
+from symphony_doctor.reports._words import clock, duration, listing, plural
 
 _WORDS: Final = {
     EventKind.STOPPED: "{node} was stopped",

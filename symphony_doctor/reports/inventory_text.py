@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
 
-from symphony_doctor.reports._words import one_line
+from symphony_doctor.formats.printable import one_line
 
 _BARE = re.compile(r"[A-Za-z0-9_-]+")
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.reports._problems import Problem, problems_of, related_words, remedy_lines
 from symphony_doctor.reports._summary import footer, heading, made_by, mute_lines, one_line_verdict, verdict
-from symphony_doctor.reports._words import listing, one_line
+from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.probed import LEGEND, matrix
 
 _SPECIAL = re.compile(r"([\\`*_\[\]<>|~&])")

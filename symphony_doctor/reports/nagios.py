@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report, Status
 from symphony_doctor.reports._summary import verdict
-from symphony_doctor.reports._words import ascii_only, one_line
+from symphony_doctor.reports._words import ascii_only
 
 _SERVICE = "SYMPHONY"
 

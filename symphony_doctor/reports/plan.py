@@ -6,13 +6,14 @@ from collections.abc import Callable, Iterable, Iterator
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import block_lines, blocks_of
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import AnyStep
-from symphony_doctor.reports._words import ascii_only, one_line, plural
+from symphony_doctor.reports._words import ascii_only, plural
 
 _MOST_DECLINED = 3
 

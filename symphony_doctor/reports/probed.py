@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
 from symphony_doctor.model.probe import NOT_TRIED, OidcProvider, ProbeBucket, ProbeClient, ProbeResults, ProbeStep
-from symphony_doctor.reports._words import listing, one_line, plural
+from symphony_doctor.reports._words import listing, plural
 
 FAILED, UNKNOWN, NOT_MADE = "✗", "?", "\N{EN DASH}"
 LEGEND: Final = 'Times are in ms. "to N" is a message to a subscriber on node N.'

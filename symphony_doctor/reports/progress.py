@@ -7,10 +7,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.evidence import Evidence, Missing
 from symphony_doctor.model.server import Route, Server
 from symphony_doctor.model.words import join_names
-from symphony_doctor.reports._words import one_line, plural, shorten, shorten_path
+from symphony_doctor.reports._words import plural, shorten, shorten_path
 
 _LONGEST: Final = 24
 

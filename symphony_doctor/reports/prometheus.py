@@ -7,11 +7,11 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity, account_of
 from symphony_doctor.model.probe import ProbeResults, ProbeStep
 from symphony_doctor.model.report import MuteState, Report, ReportedFinding, Status
 from symphony_doctor.reports._summary import muted_by
-from symphony_doctor.reports._words import one_line
 
 _FINDING: Final = ("code", "name", "severity", "kind", "subject")
 _LATEST: Final = 2**63

@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import cut_middle, first_few, join_names, plural
-from symphony_doctor.reports._words import one_line
 from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatment
 
 _WIDTH: Final = 79

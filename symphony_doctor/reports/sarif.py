@@ -10,11 +10,10 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
-from symphony_doctor.formats.printable import printable
+from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.reports._summary import muted_by
-from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.json_v1 import without_commands
 
 VERSION: Final = "2.1.0"

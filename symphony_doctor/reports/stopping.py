@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from symphony_doctor.reports._words import listing, one_line, plural
+from symphony_doctor.formats.printable import one_line
+from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.safety.gate import Ground, objections
 from symphony_doctor.safety.stopping import Stopping
 

@@ -9,13 +9,14 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Consumer, Stream
 from symphony_doctor.model.overview import FAULTY, Copy, CopyState, Placement
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.reports._words import ascii_only, one_line, plural, shorten
+from symphony_doctor.reports._words import ascii_only, plural, shorten
 from symphony_doctor.reports.json_parts import json_parts
 
 SCHEMA: Final = "symphony-doctor/streams/v1"

@@ -6,8 +6,8 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.timeline import DOWN, Scope, Timeline
-from symphony_doctor.reports._words import one_line
 
 
 class BarState(StrEnum):

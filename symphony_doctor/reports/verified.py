@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.overview import Verified
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.reports._words import listing, one_line, plural
+from symphony_doctor.reports._words import listing, plural
 
 _MOST_REASONS = 5
 

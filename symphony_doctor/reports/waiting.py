@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports._words import one_line, plural
+from symphony_doctor.reports._words import plural
 from symphony_doctor.reports.changes import finding_line
 
 _MOST = 8

@@ -37,12 +37,14 @@ from symphony_doctor.changes.access import RepairAccess, endpoints_of
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.lock import locked
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.repair_access import repair_access_of, system_user
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.prompts import ask, confirm, confirm_by_name
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedFile
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.servers import RequestFailed, read_all_streams, read_state
 from symphony_doctor.model.action import RepairRefused
@@ -52,13 +54,11 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import has_seed, trusted_signers
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
-from symphony_doctor.reports._words import one_line
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, whole_backups
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix import cluster_title, print_message
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import repair_access_of, system_user
 
 _FORMING: Final = 30.0
 """Seconds in which new nodes elect a leader and find each other."""

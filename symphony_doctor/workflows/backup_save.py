@@ -29,6 +29,7 @@ from symphony_doctor.backup.stream_copy import make_directory, write_file
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import RepairAccess, endpoints_of, log_in, missing_credentials
 from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.output import is_screen
@@ -48,7 +49,6 @@ from symphony_doctor.sources.backups import Backup, reason_of
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix import cluster_title, open_journal, with_absolute_paths
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
 
 ACTION: Final = "backup.save"
 

@@ -26,6 +26,7 @@ from symphony_doctor.backup.restore_run import FAILURES
 from symphony_doctor.backup.restore_stream import Loader
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.connection import Connection
 from symphony_doctor.jetstream.ledger import Ledger, Servers
 from symphony_doctor.jetstream.servers import ask_jetstream
@@ -35,7 +36,6 @@ from symphony_doctor.lab.ports import HOST, Reservation
 from symphony_doctor.lab.server import find_server
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
-from symphony_doctor.reports._words import one_line
 from symphony_doctor.safety.ledger import Kind, Record
 from symphony_doctor.sources.backups import Backup
 

@@ -17,6 +17,7 @@ from symphony_doctor.changes.access import RepairAccess, endpoints_of, temporary
 from symphony_doctor.changes.journal import Entry, Journal, last_of_each
 from symphony_doctor.changes.lock import locked
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
+from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import nkey
@@ -38,7 +39,6 @@ from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
 from symphony_doctor.workflows.fix import cluster_title
 from symphony_doctor.workflows.fix_restarts import caught_up
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
 
 _STARTS_WITHIN: Final = 180.0
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
@@ -23,7 +24,7 @@ from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, with_earlier
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
@@ -34,9 +35,8 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.surroundings import Access, Surroundings
-from symphony_doctor.workflows.gather import cluster_of, gather, pause_or_stop, until_stopped, with_earlier
+from symphony_doctor.workflows.gather import cluster_of, gather, pause_or_stop, until_stopped
 from symphony_doctor.workflows.next_command import credentials_command, next_command
-from symphony_doctor.workflows.node_services import services_in
 from symphony_doctor.workflows.second_sample import second_sample
 
 _PAUSE = 1.0

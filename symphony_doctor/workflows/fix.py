@@ -21,6 +21,7 @@ from symphony_doctor.changes.leaders import Lead, Moved, move_leaders
 from symphony_doctor.changes.lock import locked
 from symphony_doctor.changes.node_shell import NodeShell, shell_of
 from symphony_doctor.changes.remote_lock import locked_remotely
+from symphony_doctor.changes.repair_access import repair_access_of, shells_of, system_user
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.prompts import confirm, confirm_plan
@@ -28,7 +29,7 @@ from symphony_doctor.engine.gating import Gating
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.formats.printable import printable
+from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.join.configuration import compose_files
 from symphony_doctor.join.site import JoinAccess
@@ -45,7 +46,6 @@ from symphony_doctor.remedies.executor import SETTLE, Diagnosis, Executor, Undon
 from symphony_doctor.remedies.history import PastStep, folders_of, remote_folders_of
 from symphony_doctor.remedies.plan import make_plan
 from symphony_doctor.remedies.saved_report import limit_to_saved, read_saved
-from symphony_doctor.reports._words import one_line
 from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text, plan_text, restarts_text
 from symphony_doctor.safety.gate import Ground
 from symphony_doctor.safety.recovery import server_id, still_runs
@@ -61,7 +61,6 @@ from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_peopl
 from symphony_doctor.workflows.fix_restarts import planned_restarts, restart_nodes, with_new_files
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join import JoinRequest, join
-from symphony_doctor.workflows.repair_access import repair_access_of, shells_of, system_user
 from symphony_doctor.workflows.restarter import Restarter
 
 

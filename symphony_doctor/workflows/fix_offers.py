@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.engine.isolation import log_traceback
 from symphony_doctor.engine.load import load_actions
@@ -23,7 +24,6 @@ from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix_restarts import restarts_of
-from symphony_doctor.workflows.repair_access import repair_access_of
 
 _ALIKE: Final = 3
 """From so many root findings of one check on, they share one command, as they share one place on the screen."""

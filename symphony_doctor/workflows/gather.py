@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from symphony_doctor.assemble import Scope, assemble
 from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.model.access import Means, UsedAccess
-from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster
-from symphony_doctor.model.evidence import NOT_ASKED, Seen
+from symphony_doctor.model.cluster import Cluster, with_earlier
+from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import collect
 from symphony_doctor.sources.contradictions import PAUSE, contradictions, drop_contradictions
@@ -192,13 +192,6 @@ def cluster_of(seen: Snapshot) -> Cluster:
     observations = (*seen.earlier.observations, *_unchanging(seen.observations))
     before = assemble(observations, seen.earlier.observed_at, Scope(seen.network, seen.credentials, seen.files))
     return with_earlier(cluster, before)
-
-
-def with_earlier(cluster: Cluster, before: Cluster) -> Cluster:
-    """Return the cluster with an earlier sample."""
-    return replace(
-        cluster, earlier=Seen(replace(before, earlier=ONE_SAMPLE), "the server responses of an earlier sample")
-    )
 
 
 def _unchanging(observations: Iterable[Observation]) -> Iterator[Observation]:

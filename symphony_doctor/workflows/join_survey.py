@@ -8,13 +8,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.repair_access import repair_access_of, system_user, with_working_directory
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import repair_access_of, system_user, with_working_directory
 
 
 class Survey(Struct, frozen=True):

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
@@ -37,7 +38,6 @@ from symphony_doctor.sources.nats.own_users import LIFETIME, USER_INFO
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import judge
 from symphony_doctor.workflows.gather import observe, pause_or_stop, until_stopped
-from symphony_doctor.workflows.repair_access import repair_access_of
 
 _CLIENT_CHECKS: Final = frozenset({"PR001", "PR002", "PR003", "PR004"})
 _BUCKET_CHECK, _OIDC_CHECK = "PR003", "PR005"

@@ -21,6 +21,7 @@ from symphony_doctor.changes.lock import locked
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.remote_lock import locked_remotely
 from symphony_doctor.changes.removal_journal import RemovalJournal
+from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.retirement import retire
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
@@ -49,7 +50,6 @@ from symphony_doctor.safety.removal import (
 from symphony_doctor.workflows.fix import RepairSetting, cluster_title, journal_of, restarter_of
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.remove_node_streams import FAILURES, StreamWork
-from symphony_doctor.workflows.repair_access import repair_access_of, shells_of
 from symphony_doctor.workflows.restarter import Phase, Restarter
 
 Agree = Callable[[str, str], bool]

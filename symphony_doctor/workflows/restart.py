@@ -20,13 +20,14 @@ from symphony_doctor.changes.remote_lock import locked_remotely
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.reports._words import listing, one_line
+from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.workflows.fix import RepairSetting, cluster_title, journal_of, remove_left_keys, restarter_of

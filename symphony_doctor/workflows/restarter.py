@@ -17,7 +17,7 @@ from symphony_doctor.changes import restart_record
 from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader, stalled_leads
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.cluster import Cluster, Node, with_earlier
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.copies import Copies
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -31,7 +31,6 @@ from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id, still_runs
 from symphony_doctor.safety.stopping import Stopping
 from symphony_doctor.steps.containers import pod_of
-from symphony_doctor.workflows.gather import with_earlier
 from symphony_doctor.workflows.second_sample import sampled_again
 
 Diagnosis = tuple[Report, Cluster]

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.console.progress import with_progress_display
-from symphony_doctor.model.cluster import Cluster, Kind
+from symphony_doctor.model.cluster import Cluster, Kind, with_earlier
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import (
@@ -24,7 +24,7 @@ from symphony_doctor.sources.observation import (
     WalkedPaths,
 )
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.gather import gather, with_earlier
+from symphony_doctor.workflows.gather import gather
 
 _KEEPS_UP: Final = 2.0
 """Seconds within which a replica that is in sync stores what its leader has."""

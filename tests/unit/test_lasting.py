@@ -8,10 +8,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Because, Cluster, Finding, Gap, Kind, Same, Seen, Severity, Subject, check, known
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.model.cluster import ONE_SAMPLE
+from symphony_doctor.model.cluster import ONE_SAMPLE, with_earlier
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import changed, healthy, without
-from symphony_doctor.workflows.gather import with_earlier
 
 
 @check("XY001", name="no-routes", severity=Severity.ERROR, needs=(Kind.ROUTES,), must_last=True)

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import Step
@@ -31,7 +32,6 @@ from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.fix import RepairSetting, diagnose_and_repair
 from symphony_doctor.workflows.fix_restarts import due, obstacle, planned_restarts, restart_nodes
-from symphony_doctor.workflows.repair_access import repair_access_of
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), "node1", operation=Operation.RESTART)

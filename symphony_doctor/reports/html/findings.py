@@ -8,11 +8,12 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.overview import NodeState, Overview
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._problems import Problem, Repair, clean_entry, place_of, problems_of
-from symphony_doctor.reports._words import ago, listing, one_line, paragraphs
+from symphony_doctor.reports._words import ago, listing, paragraphs
 
 _MOST_ROWS: Final = 6
 """Lines of evidence that are seen before more of them are asked for."""

@@ -9,8 +9,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.overview import Copy, CopyState, Overview, Placement
-from symphony_doctor.reports._words import elsewhere_words, one_line, shorten, unplaced_words
+from symphony_doctor.reports._words import elsewhere_words, shorten, unplaced_words
 
 _MARKS: Final = {
     CopyState.LEADER: "★",

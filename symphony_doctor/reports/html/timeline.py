@@ -6,9 +6,10 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.overview import Moment, MomentKind
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports._words import clock, duration, one_line, plural
+from symphony_doctor.reports._words import clock, duration, plural
 
 MOMENT_WORDS: Final = {
     MomentKind.STARTED: "server started",

@@ -8,8 +8,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
-from symphony_doctor.reports._words import clock, one_line, plural, shorten
+from symphony_doctor.reports._words import clock, plural, shorten
 
 _WIDTH: Final = 340
 _HEIGHT: Final = 260

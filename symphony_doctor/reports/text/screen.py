@@ -10,6 +10,7 @@ from typing import Final
 
 from rich.cells import cell_len
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.reports._coverage import access_words
@@ -26,7 +27,7 @@ from symphony_doctor.reports._summary import (
     one_line_verdict,
     verdict,
 )
-from symphony_doctor.reports._words import clock, one_line, plural
+from symphony_doctor.reports._words import clock, plural
 from symphony_doctor.reports.areas import Area, State, areas_of
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut

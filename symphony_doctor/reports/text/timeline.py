@@ -8,8 +8,9 @@ from typing import Final
 
 from rich.cells import cell_len
 
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.timeline import DAY, Episode, Timeline
-from symphony_doctor.reports._words import clock, one_line
+from symphony_doctor.reports._words import clock
 from symphony_doctor.reports.episode_words import (
     cause_words,
     episode_words,

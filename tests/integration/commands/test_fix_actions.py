@@ -15,6 +15,7 @@ import nats.errors
 import pytest
 
 from symphony_doctor.changes.access import RepairAccess, endpoints_of, log_in
+from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.secrets import find as secret_values
@@ -28,7 +29,6 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import repair_access_of
 from tests.support.diagnosing import StartBroken
 from tests.support.fixing import Repairer, snapshot, stream_config, update_stream
 from tests.support.program import PROGRAM

@@ -12,6 +12,7 @@ import pytest
 from symphony_doctor.changes.access import endpoints_of
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.journal import Journal
+from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError
@@ -29,7 +30,6 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
-from symphony_doctor.workflows.repair_access import repair_access_of
 
 pytestmark = pytest.mark.cluster
 

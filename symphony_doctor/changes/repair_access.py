@@ -9,19 +9,19 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess, log_in
+from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.node_shell import NodeShell, shell_of
 from symphony_doctor.changes.repair_options import DEFAULT_SERVICE, RepairOptions
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.remedies.actions._words import location_of
 from symphony_doctor.sources.nats.credentials import Credentials, by_account
 from symphony_doctor.sources.nats.own_users import REPAIR_SUBJECTS
 from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.remote.host import split_location
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.containers import pod_of
-from symphony_doctor.workflows.node_services import services_in
 
 _JOIN_LASTS: Final = 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires, and a join can copy stores for hours."""
@@ -59,7 +59,7 @@ def repair_access_of(request: Request, repair_options: RepairOptions, cluster: C
         pods,
         request.uses_seeds,
         tuple(
-            location_of(node, node.account_files.where)
+            split_location(node.directory or "")[0] + node.account_files.where
             for node in cluster.nodes
             if node.name in {*directories, *remote} and isinstance(node.account_files, Seen)
         ),
