@@ -11,16 +11,21 @@ import json
 import os
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from symphony_doctor.atomic_files import synchronise, write_all, writing
 from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
 from symphony_doctor.formats.position import NOT_JSON
+from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.model.action import Step
 from symphony_doctor.model.evidence import Missing
+from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.reading import read_file
 
 NAME = "journal.jsonl"
@@ -80,6 +85,8 @@ class Journal:
         self, directory: Path, leaks: Callable[[str], tuple[object, ...]], mask: Callable[[str], str] | None = None
     ) -> None:
         self.directory = directory
+        self.cluster = ""
+        """name and nodes of the cluster, for the entries that follow"""
         self._leaks = leaks
         self._mask = mask
 
@@ -96,6 +103,15 @@ class Journal:
             raise UsageError(
                 f"--journal: {self.directory}: {(error.strerror or 'cannot create the directory').lower()}"
             ) from None
+
+    def step(self, number: str, action: str, title: str, where: str = "", /, **parameters: str) -> StepRecord:
+        """Return the record of a step. It writes nothing yet."""
+        return StepRecord(self, Entry("", number, "", action, title, where, "", parameters))
+
+    def step_of_action(self, number: str, step: Step, finding: str = "") -> StepRecord:
+        """Return the record of a step that an action has planned, with all that its undo needs."""
+        parameters, access = dict(step.parameters), msgspec.to_builtins(step.access)
+        return StepRecord(self, Entry("", number, "", step.action, step.title, step.where, finding, parameters, access))
 
     def append(self, *entries: Entry) -> None:
         """Add lines and wait until they are on the disk; raise ``JournalError``, or ``LeakError`` for a secret."""
@@ -159,6 +175,33 @@ class Journal:
         except OSError as error:
             raise _unwritten(path, error) from None
         return path
+
+
+class StepRecord(Struct, frozen=True):
+    """The entries of one step. They differ from ``template`` in their phase, their result and the replaced state."""
+
+    journal: Journal
+    template: Entry
+
+    def entry(self, phase: str, words: str = "", before: Mapping[str, Any] | None = None) -> Entry:
+        """Return the entry of a phase."""
+        cluster = self.journal.cluster
+        return replace(self.template, at=now(), phase=str(phase), words=words, before=before or {}, cluster=cluster)
+
+    def write(self, phase: str, words: str = "", before: Mapping[str, Any] | None = None) -> None:
+        """Append the entry of a phase. Raises ``JournalError``."""
+        self.journal.append(self.entry(phase, words, before))
+
+    def began(self, before: Mapping[str, Any]) -> None:
+        """Write the state that the step replaces. Only such a step is offered to `fix undo`."""
+        self.write(BEGAN, before=before)
+
+
+def open_journal(directory: Path, known: Secrets) -> Journal:
+    """Return the journal in a directory. None of the ``known`` secrets gets into it."""
+    return Journal(
+        directory.absolute(), partial(known.leaks, words=False), lambda line: known.clean(line, Form.QUOTED)[0]
+    )
 
 
 def last_of_each(entries: tuple[Entry, ...]) -> dict[str, Entry]:

@@ -73,9 +73,11 @@ def _acquire(path: Path) -> int:
         try:
             handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            raise UsageError(
-                f"cannot lock {path}: {(error.strerror or 'unknown error').lower()}. Nothing was changed"
-            ) from None
+            with contextlib.suppress(OSError):
+                # the lock of another user
+                if isinstance(error, PermissionError) and time.time() - path.stat().st_mtime < VALID:
+                    raise LockedError(locked_message(b"", path)) from None
+            raise UsageError(f"cannot lock {path}: {(error.strerror or 'unknown error').lower()}") from None
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
@@ -90,12 +92,12 @@ def _acquire(path: Path) -> int:
             return handle
         # the previous holder removed the file between our open and our flock
         os.close(handle)
-    raise LockedError(f"cannot lock {path}: other processes use it. Nothing was changed")
+    raise LockedError(f"cannot lock {path}: other processes use it")
 
 
 def locked_message(content: bytes, place: object) -> str:
     """Return the error message that names the holder of a lock."""
-    return f"another symphony-doctor is running: {_describe(content)} ({place}). Nothing was changed"
+    return f"another symphony-doctor is running: {_describe(content)} ({place})"
 
 
 def _is_held_remotely(handle: int) -> bool:

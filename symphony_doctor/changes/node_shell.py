@@ -40,7 +40,7 @@ from symphony_doctor.steps.containers import (
 
 _ABSENT: Final = 44
 _SECONDS: Final = 60.0
-_CONTROL_SECONDS: Final = 300.0
+CONTROL_SECONDS: Final = 300.0
 _COPY_SECONDS: Final = 24 * 3600.0
 _IN_DIRECTORY: Final = 'cd -- "$1" && shift && exec "$@"'
 """Runs a program in a directory."""
@@ -138,7 +138,7 @@ class NodeShell(Struct, frozen=True):
     @property
     def control_host(self) -> str:
         """Return the host on which the node's service is controlled; empty for this machine."""
-        return self._manager.host
+        return self.manager.host
 
     @property
     def _is_in_container(self) -> bool:
@@ -179,13 +179,13 @@ class NodeShell(Struct, frozen=True):
             return
         remove, *start = paste_lines((remove_files_pod(pod), *run_files_pod(pod)), in_order=True)
         try:
-            await self._manager.run(" && ".join((remove, *start)), what="mount its volumes", seconds=_CONTROL_SECONDS)
+            await self.manager.run(" && ".join((remove, *start)), what="mount its volumes", seconds=CONTROL_SECONDS)
             yield
         finally:
-            await self._manager.run(remove, what=f"delete pod {pod.files_name}")
+            await self.manager.run(remove, what=f"delete pod {pod.files_name}")
 
     @property
-    def _manager(self) -> NodeShell:
+    def manager(self) -> NodeShell:
         """Return the shell that starts and stops the node: for a container, that of this machine."""
         return replace(self, place=replace(self.place, host=None)) if self._is_in_container else self
 
@@ -195,12 +195,12 @@ class NodeShell(Struct, frozen=True):
         if not commands or commands[0].startswith("#"):
             raise self._failure(f"cannot {action} its pod. Check the permission to list pods", b"")
         for command in commands:
-            await self._manager.run(command, what=f"{action} the service", seconds=_CONTROL_SECONDS)
+            await self.manager.run(command, what=f"{action} the service", seconds=CONTROL_SECONDS)
 
     async def maintain(self, command: str) -> None:
         """Run an operator's command where the service is controlled. Raises ``NodeFailed`` with its last lines."""
         lock = "." if self._is_in_container else self.directory
-        status, output, errors = await self._manager._run(  # noqa: SLF001 - of the same class
+        status, output, errors = await self.manager._run(  # noqa: SLF001 - of the same class
             _MAINTAIN, self.filled(command), lock, seconds=_MAINTAIN_SECONDS
         )
         if status:

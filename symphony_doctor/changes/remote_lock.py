@@ -31,7 +31,7 @@ is_old() { [ -n "$(find "$1" -prune -mmin +1 2>/dev/null)" ]; }
 if ! take; then
   [ -e "$f" ] || { printf unwritable; exit; }
   is_old "$f" && mv -- "$f" "$f.$$" && if is_old "$f.$$"; then rm -f -- "$f.$$"; else mv -- "$f.$$" "$f"; fi
-  take || { cat -- "$f"; exit; }
+  take || { cat -- "$f" || { is_old "$f" && printf unwritable || printf '{}'; }; exit; }
 fi
 trap '[ "$(cat -- "$f" 2>/dev/null)" != "$me" ] || rm -f -- "$f"' EXIT
 trap exit HUP INT TERM
@@ -73,7 +73,7 @@ async def _held(shell: NodeShell) -> AsyncIterator[None]:
             why = "the directory is not writable" if answer == _UNWRITABLE else "the host does not respond"
             if not answer and is_container(shell.place.place):
                 why = "the container does not respond, or its image has no shell. Repairs need sh"
-            raise UsageError(f"cannot lock {shell.place.place}: {why}. Nothing was changed")
+            raise UsageError(f"cannot lock {shell.place.place}: {why}")
         renewing = asyncio.create_task(_renew(writer))
         try:
             yield

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Final
@@ -15,7 +15,7 @@ from nats.aio.client import Client
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import LIFETIME, RepairAccess, log_in, missing_credentials
 from symphony_doctor.changes.account_logins import AccountLogins
-from symphony_doctor.changes.journal import Entry, Journal, last_of_each
+from symphony_doctor.changes.journal import Journal, last_of_each
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.jetstream.resolvers import SUBJECTS
@@ -29,6 +29,29 @@ ACTION: Final = "account.temporary-key"
 _LogIn = Callable[[Access], AbstractAsyncContextManager[Credentials]]
 
 
+class KeyRecord(Struct, frozen=True):
+    """The one record of the temporary keys of all commands."""
+
+    journal: Journal
+
+    def added(self, account: str, public: str) -> None:
+        """Book a key before it is pushed."""
+        self._write(journals.ADDED, account, public)
+
+    def removed(self, account: str, public: str) -> None:
+        """Book that no server has a key any more."""
+        self._write(journals.REMOVED, account, public)
+
+    def left(self) -> list[tuple[str, str]]:
+        """Return the keys of all clusters that are not known to be removed, each after its account."""
+        last = last_of_each(self.journal.entries()).values()
+        return [(each.parameters["account"], each.parameters["key"]) for each in last if each.phase == journals.ADDED]
+
+    def _write(self, phase: str, account: str, public: str) -> None:
+        title = f"Temporary signing key {public} of account {account}"
+        self.journal.step(f"key-{public[:8]}", ACTION, title, "account JWT", account=account, key=public).write(phase)
+
+
 class TemporaryKeys(Struct, frozen=True):
     """The manager of temporary signing keys. It edits account JWTs with the operator's seed from symphony.config.
 
@@ -39,7 +62,7 @@ class TemporaryKeys(Struct, frozen=True):
     journal: Journal
     tell: Callable[[str], None]
     seconds: float
-    name: str
+    name: str = ""
 
     @asynccontextmanager
     async def log_in(
@@ -66,7 +89,7 @@ class TemporaryKeys(Struct, frozen=True):
         added: dict[str, str] = {}
 
         def note(account: str, public: str) -> None:
-            self._write(journals.ADDED, account, public)
+            KeyRecord(self.journal).added(account, public)
             added[account] = public
 
         logins, system_user = await self._logins(cluster, note, lifetime), await self._system(cluster, lifetime)
@@ -99,13 +122,9 @@ class TemporaryKeys(Struct, frozen=True):
 
             yield log_in_with_key
 
-    def left(self, cluster: Cluster) -> tuple[Mapping[str, str], ...]:
-        """Return ``account`` and ``key`` of the keys that an interrupted repair has left in this cluster."""
-        return tuple(
-            entry.parameters
-            for entry in last_of_each(self.journal.entries()).values()
-            if entry.phase == journals.ADDED and cluster.account(entry.parameters["account"]) is not None
-        )
+    def left(self, cluster: Cluster) -> list[tuple[str, str]]:
+        """Return the keys that an interrupted command has left in this cluster, each after its account."""
+        return [each for each in KeyRecord(self.journal).left() if cluster.account(each[0]) is not None]
 
     async def remove_left(self, cluster: Cluster, endpoints: Iterable[Endpoint]) -> None:
         """Remove the keys that an interrupted repair has left. No other repair may be running."""
@@ -116,17 +135,17 @@ class TemporaryKeys(Struct, frozen=True):
             or not self.repair_access.has_key(system, cluster)
             or not self.repair_access.holders(trusted_signers(cluster), cluster)
         ):
-            for each in left:
+            for account, public in left:
                 self.tell(
-                    f"account {each['account']} still has the temporary signing key {each['key']} of an interrupted "
+                    f"account {account} still has the temporary signing key {public} of an interrupted "
                     "repair. To remove it, use --creds with system-account credentials and --node"
                 )
             return
         servers = sum(node.is_up for node in cluster.nodes)
         logins = await self._logins(cluster, lambda _account, _public: None)
         async with connect(endpoints, await self._system(cluster), self.seconds) as client:
-            for each in left:
-                await self._remove(logins, client, each["account"], each["key"], servers)
+            for account, public in left:
+                await self._remove(logins, client, account, public, servers)
 
     async def _remove(self, logins: AccountLogins, system: Client, account: str, public: str, servers: int) -> None:
         try:
@@ -135,7 +154,7 @@ class TemporaryKeys(Struct, frozen=True):
         except DoctorError as error:
             is_gone, why = False, str(error)
         if is_gone:
-            self._write(journals.REMOVED, account, public)
+            KeyRecord(self.journal).removed(account, public)
         else:
             self.tell(
                 f"account {account} still has the temporary signing key {public}: {why}. The next repair removes it"
@@ -155,21 +174,6 @@ class TemporaryKeys(Struct, frozen=True):
         files = partial(self.repair_access.account_files, nodes=[node for node in cluster.nodes if not node.is_up])
         return AccountLogins(
             {}, b"\n".join(texts).decode("utf-8", "replace"), makes_keys=True, note=note, lifetime=lifetime, files=files
-        )
-
-    def _write(self, phase: str, account: str, public: str) -> None:
-        self.journal.append(
-            Entry(
-                at=journals.now(),
-                step=f"key-{public[:8]}",
-                phase=phase,
-                action=ACTION,
-                title=f"Temporary signing key {public} of account {account}",
-                where="account JWT",
-                finding="",
-                parameters={"account": account, "key": public},
-                cluster=self.name,
-            )
         )
 
 

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import Final
 
@@ -67,7 +67,7 @@ class Objection(Struct, frozen=True):
 
 
 class Consent(Struct, frozen=True):
-    """The costs of a stop that a person accepts. It never covers the loss of the quorum or of data on a disk.
+    """The costs of a stop that a person accepts.
 
     ``pauses``: streams and consumers with one or two replicas are unavailable while their node is down. ``unknown``:
     the doctor cannot see all streams. ``losses`` are the nodes that may lose the data in their memory.
@@ -76,9 +76,20 @@ class Consent(Struct, frozen=True):
     pauses: bool = False
     unknown: bool = False
     losses: frozenset[str] = frozenset()
+    planned: frozenset[Ground] = frozenset()
+    """the objections that a confirmed plan has named or deals with itself; nothing else covers the quorum or a disk"""
+    down: bool = False
+    """nodes that are down may be stopped, because they do not start again with their present files"""
+
+    @property
+    def is_outage(self) -> bool:
+        """Tell whether no objection counts."""
+        return self.planned == frozenset(Ground)
 
     def covers(self, objection: Objection, found: Stopping) -> bool:
         """Tell whether an objection to the stop ``found`` is accepted."""
+        if objection.ground in self.planned or (self.down and {*found.down} == {*found.nodes}):
+            return True
         if objection.ground is Ground.MEMORY:
             return self.losses.issuperset(found.nodes)
         if objection.ground is Ground.UNKNOWN:
@@ -90,30 +101,34 @@ class Consent(Struct, frozen=True):
         return self.pauses and objection.ground is Ground.SINGLE_COPY
 
 
+OUTAGE: Final = Consent(planned=frozenset(Ground))
+"""The consent to a plan that interrupts the whole service, and that looks after the data itself."""
+
+
 class Gate:
     """Decisions on one snapshot of a cluster. For ``is_preview``, see ``stopping``."""
 
     def __init__(self, cluster: Cluster, *, is_preview: bool = False) -> None:
-        self._cluster, self._is_preview = cluster, is_preview
+        self.cluster, self._is_preview = cluster, is_preview
         self._stoppings: dict[tuple[str, ...], Stopping] = {}
 
     @property
     def has_quorum(self) -> bool:
         """Return whether the meta group has a majority now."""
-        quorum, absent = quorum_of(self._cluster), absent_members(self._cluster)
-        up = {node.name for node in self._cluster.nodes if node.is_up}
+        quorum, absent = quorum_of(self.cluster), absent_members(self.cluster)
+        up = {node.name for node in self.cluster.nodes if node.is_up}
         return quorum.votes(up - absent) >= quorum.needed
 
     def serves(self, names: Iterable[str]) -> bool:
         """Return whether other nodes may rely on one of these nodes. False only if each is down or cut off."""
-        idle = {node.name for node in self._cluster.nodes if node.is_down} | absent_members(self._cluster)
-        return self._cluster.size > 1 and not idle.issuperset(names)
+        idle = {node.name for node in self.cluster.nodes if node.is_down} | absent_members(self.cluster)
+        return self.cluster.size > 1 and not idle.issuperset(names)
 
     def stopping(self, names: Iterable[str]) -> Stopping:
         """Return all consequences of stopping some nodes together."""
         nodes = tuple(names)
         if nodes not in self._stoppings:
-            self._stoppings[nodes] = stopping(self._cluster, nodes, is_preview=self._is_preview)
+            self._stoppings[nodes] = stopping(self.cluster, nodes, is_preview=self._is_preview)
         return self._stoppings[nodes]
 
     def objections(self, names: Iterable[str], operation: Operation = Operation.RESTART) -> tuple[Objection, ...]:
@@ -123,7 +138,7 @@ class Gate:
         """
         nodes = tuple(names)
         if operation is Operation.START:
-            risks = Prediction(self._cluster).forecast(operation, nodes).risks
+            risks = Prediction(self.cluster).forecast(operation, nodes).risks
             return tuple(
                 Objection(Ground.NEXT_START if isinstance(each, Loss) else Ground.UNKNOWN, danger_words(each))
                 for each in risks
@@ -133,11 +148,28 @@ class Gate:
             return tuple(objections(found))
         # the other nodes work without these already, or there are no others
         lasting = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
-        doubts = Prediction(self._cluster).forecast(Operation.RESTART, nodes).risks
+        doubts = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
         return (
             *(each for each in objections(found) if each.ground in lasting),
             *(Objection(Ground.UNKNOWN, danger_words(each)) for each in doubts if not isinstance(each, Loss)),
         )
+
+    def without_consent(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
+        """Return the objections that a consent does not cover."""
+        return tuple(
+            each for each in self.objections(names, operation) if not consent.covers(each, self.stopping(names))
+        )
+
+    def consent_to_step(self, names: Sequence[str], *, is_gated: bool) -> Consent:
+        """Return what a person accepts with a step of `fix` that is planned now, and that has these nodes down at once.
+
+        That is every pause, but no loss that arises later. If the step ``is_gated``, its plan has judged the quorum.
+        """
+        if len(names) >= self.cluster.majority or not self.has_quorum:
+            return OUTAGE
+        foreseen = {each.ground for each in self.objections(names)} - (set() if is_gated else {Ground.QUORUM})
+        guarded = {Ground.QUORUM, Ground.MEMORY, Ground.CONFIGURATION} - foreseen
+        return Consent(planned=frozenset(Ground) - guarded, down=True)
 
 
 def objections(found: Stopping) -> Iterator[Objection]:
