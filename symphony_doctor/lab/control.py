@@ -7,7 +7,6 @@ import contextlib
 import json
 import logging
 import math
-import ssl
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +15,9 @@ import nats.errors
 
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.ports import HOST
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.http_client import get
+from symphony_doctor.sources.tls_context import client_context
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -38,7 +40,7 @@ async def connected(
     client = await nats.connect(
         servers=urls if isinstance(urls, str) else list(urls),
         user_credentials=str(credentials),
-        tls=ssl.create_default_context(cafile=str(authority)) if authority is not None else None,
+        tls=client_context(authority) if authority is not None else None,
         allow_reconnect=False,
         dont_randomize=True,
         connect_timeout=2,
@@ -120,15 +122,9 @@ async def push_account(client: Client, jwt: str, *, expect: int) -> None:
 async def http_status(port: int, path: str, host: str = HOST) -> int | None:
     """Ask a UI port of the lab; None where nothing answers."""
     try:
-        async with asyncio.timeout(2):
-            reader, writer = await asyncio.open_connection(host, port)
-            writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
-            line = await reader.readline()
-            writer.close()
-    except (OSError, TimeoutError):
+        return (await get(host, port, path, Deadline.after(2))).status
+    except OSError:
         return None
-    words = line.split()
-    return int(words[1]) if len(words) > 1 else None
 
 
 async def until(

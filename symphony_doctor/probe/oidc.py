@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import http.client
 import ssl
 import time
 from functools import partial
@@ -23,13 +21,14 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.probe import OidcProvider, ProbeStep
 from symphony_doctor.probe.client import StepError
 from symphony_doctor.probe.login import UNKNOWN_ISSUER
+from symphony_doctor.sources.channel import describe_tls_error
 from symphony_doctor.sources.deadline import Deadline, connection_failure, run_in_thread
+from symphony_doctor.sources.http_client import MOST_REDIRECTS, REDIRECTS, NotHttpError, Response, get
+from symphony_doctor.sources.tls_context import client_context
 
 WELL_KNOWN: Final = "/.well-known/openid-configuration"
 LARGEST_DOCUMENT: Final = 256 * 1024
 
-_MOST_REDIRECTS: Final = 3
-_REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _ACCESS_STATUSES: Final = frozenset({401, 403, 407, 429})
 """Responses that depend on who asks."""
 _EXAMPLES: Final = (".example", ".example.com", ".example.net", ".example.org")
@@ -72,10 +71,10 @@ async def discover(provider: OidcProvider, authority: Path | None, seconds: floa
         return replace(provider, fetch=ProbeStep(failure=Missing.of(Reason.NOT_READ, host, "is an example name")))
     deadline, began = Deadline.after(seconds), time.perf_counter()
     try:
-        document = await run_in_thread(partial(_fetch, provider.url, authority, deadline), deadline)
+        document = await _fetch(provider.url, authority, deadline)
     except StepError as error:
         return replace(provider, fetch=error.step, is_not_found=isinstance(error, _NotFoundError))
-    except (OSError, ValueError, OverflowError, http.client.HTTPException) as error:
+    except (OSError, ValueError, OverflowError) as error:
         is_untrusted = isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in UNKNOWN_ISSUER
         return replace(provider, fetch=_failure(error, urlsplit(provider.url).netloc), is_untrusted=is_untrusted)
     return replace(
@@ -100,11 +99,9 @@ def _is_example(host: str) -> bool:
 
 
 def _failure(error: Exception, where: str) -> ProbeStep:
-    if isinstance(error, ssl.SSLCertVerificationError):
-        returned = f"a certificate that is not accepted: {error.verify_message.rstrip('.')}"
-    elif isinstance(error, ssl.SSLError):
-        returned = f"a TLS error: {(error.reason or 'handshake').replace('_', ' ').lower()}"
-    elif isinstance(error, http.client.HTTPException):
+    if isinstance(error, ssl.SSLError):
+        returned = describe_tls_error(error)
+    elif isinstance(error, NotHttpError):
         returned = "no valid HTTP response"
     elif isinstance(error, TimeoutError):
         return ProbeStep(failure=Missing.of(Reason.REQUEST_TIMED_OUT, where))
@@ -115,51 +112,40 @@ def _failure(error: Exception, where: str) -> ProbeStep:
     return ProbeStep(failure=Missing.of(Reason.UNEXPECTED_RESPONSE, where, returned), is_fault=True)
 
 
-def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Document:
+async def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Document:
     first = urlsplit(url)
 
     def returned(what: str, *, is_fault: bool = True) -> StepError:
         return StepError(Missing.of(Reason.UNEXPECTED_RESPONSE, first.netloc, what), is_fault=is_fault)
 
-    for _ in range(_MOST_REDIRECTS + 1):
-        status, location, body = _get(urlsplit(url), authority, deadline)
-        if status not in _REDIRECTS or not location:
+    for _ in range(MOST_REDIRECTS + 1):
+        response = await _get(urlsplit(url), authority, deadline)
+        status, location = response.status, response.headers.get("location")
+        if status not in REDIRECTS or not location:
             break
         url = urljoin(url, location)
         if (target := urlsplit(url)).hostname != first.hostname or target.scheme not in {first.scheme, "https"}:
             place = f"{target.scheme}://{target.hostname}"[:100]
             raise returned(f"a redirect to {place}, which the doctor does not follow", is_fault=False)
     else:
-        raise returned(f"more than {_MOST_REDIRECTS} redirects")
+        raise returned(f"more than {MOST_REDIRECTS} redirects")
     if status == HTTPStatus.NOT_FOUND:
         raise _NotFoundError(Missing.of(Reason.UNEXPECTED_RESPONSE, first.netloc, "HTTP 404"), is_fault=True)
     if status != HTTPStatus.OK:
         raise returned(f"HTTP {status}", is_fault=status not in _ACCESS_STATUSES)
-    if len(body) > LARGEST_DOCUMENT:
+    if len(response.body) > LARGEST_DOCUMENT:
         too_large = Missing.of(Reason.TOO_LARGE, "the discovery document", f"more than {LARGEST_DOCUMENT // 1024} KiB")
         raise StepError(too_large, is_fault=False)
     try:
-        return msgspec.json.decode(body, type=_Document)
+        return msgspec.json.decode(response.body, type=_Document)
     except NOT_JSON:
         raise returned("a page that is not a discovery document") from None
 
 
-def _get(url: SplitResult, authority: Path | None, deadline: Deadline) -> tuple[int, str, bytes]:
-    """Return the status, the Location header and the start of the body."""
-    host, seconds = url.hostname or "", max(0.1, deadline.remaining)
+async def _get(url: SplitResult, authority: Path | None, deadline: Deadline) -> Response:
+    tls = None
     if url.scheme == "https":
-        context = ssl.create_default_context()
-        # browsers and Go accept certificates that the strict mode of Python 3.13 rejects
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        if authority is not None:
-            context.load_verify_locations(authority)
-        connection: http.client.HTTPConnection = http.client.HTTPSConnection(
-            host, url.port or 443, timeout=seconds, context=context
-        )
-    else:
-        connection = http.client.HTTPConnection(host, url.port or 80, timeout=seconds)
-    with contextlib.closing(connection):
-        path = f"{url.path}?{url.query}" if url.query else url.path
-        connection.request("GET", path, headers={"Accept": "application/json", "User-Agent": "symphony-doctor"})
-        response = connection.getresponse()
-        return response.status, response.getheader("Location", ""), response.read(LARGEST_DOCUMENT + 1)
+        # reading the system's CAs must not delay the other steps, which are timed
+        tls = await run_in_thread(partial(client_context, authority, trusts_system=True), deadline)
+    port, path = url.port or (443 if tls else 80), f"{url.path}?{url.query}" if url.query else url.path
+    return await get(url.hostname or "", port, path, deadline, most=LARGEST_DOCUMENT + 1, tls=tls)

@@ -13,13 +13,13 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 import msgspec
-from msgspec import Struct
 
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.client_path import Endpoint, Protocol, Stage
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.names import is_address
 from symphony_doctor.sources.deadline import Deadline, connection_failure
+from symphony_doctor.sources.http_client import Response
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.info import MOST, PATIENCE, Info
 from symphony_doctor.sources.nats.tls import presented_chain
@@ -41,13 +41,6 @@ class ClientInfo(Info, frozen=True):
 
     nonce: str = ""
     ws_connect_urls: tuple[str, ...] | None = None
-
-
-class Response(Struct, frozen=True):
-    """The head of an HTTP response. Header names are in lower case."""
-
-    status: int
-    headers: dict[str, str]
 
 
 class PathError(Exception):
@@ -169,14 +162,10 @@ class Channel:
         where = self.endpoint.url
         if isinstance(error, _UnexpectedError):
             return Missing.of(Reason.UNEXPECTED_RESPONSE, where, str(error))
-        if isinstance(error, ssl.SSLCertVerificationError):
-            why = f"a certificate that is not accepted: {error.verify_message.rstrip('.')}"
-            return Missing.of(Reason.UNEXPECTED_RESPONSE, where, why)
         if wants_certificate(error):
             return Missing.of(Reason.NOT_READ, where, "requires a client certificate; use --tlscert and --tlskey")
         if isinstance(error, ssl.SSLError):
-            why = (error.reason or "handshake").replace("_", " ").lower()
-            return Missing.of(Reason.UNEXPECTED_RESPONSE, where, f"a TLS error: {why}")
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, where, describe_tls_error(error))
         if self.stage is Stage.NAME:
             return Missing.of(Reason.UNRESOLVED, self._address)
         if self.stage is not Stage.TCP and isinstance(error, TimeoutError):
@@ -333,6 +322,13 @@ class Channel:
 
 class _ClosedError(ConnectionError):
     """The other side closed the connection."""
+
+
+def describe_tls_error(error: ssl.SSLError) -> str:
+    """Describe what the other side has returned."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"a certificate that is not accepted: {error.verify_message.rstrip('.')}"
+    return f"a TLS error: {(error.reason or 'handshake').replace('_', ' ').lower()}"
 
 
 def wants_certificate(error: BaseException | None) -> bool:

@@ -23,11 +23,13 @@ from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.channel import Channel, PathError, wants_certificate
 from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.http_client import MOST_REDIRECTS, REDIRECTS
 from symphony_doctor.sources.nats import tls as presented
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, sign_in
 from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.nats.info import greeting_of
 from symphony_doctor.sources.path_targets import Target
+from symphony_doctor.sources.tls_context import client_context
 
 ATTEMPTS: Final = 3
 """Connections to each public address: a load balancer that takes turns sends them to three nodes."""
@@ -39,8 +41,6 @@ _USUAL_TIMEOUT: Final = 5.0
 """Whoever gives a longer timeout has a slow network, and wants those ports tried all the same."""
 
 _OK: Final = 200
-_REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
-_MOST_REDIRECTS: Final = 3
 
 
 class Walker:
@@ -90,7 +90,7 @@ class Walker:
             path = await self._open(target, channel, deadline)
             channel.close()
             # browsers follow no redirect of a WebSocket
-            if path.protocol is not Protocol.HTTP or channel.response is None or path.status not in _REDIRECTS:
+            if path.protocol is not Protocol.HTTP or channel.response is None or path.status not in REDIRECTS:
                 return path
             following = None
             with contextlib.suppress(ValueError):
@@ -100,12 +100,7 @@ class Walker:
                 return replace(path, is_redirect_loop=True)
             is_same = following is not None and (following.host, following.protocol) == (path.host, path.protocol)
             # another path is that of a login page
-            if (
-                following is None
-                or not is_same
-                or following.path != target.endpoint.path
-                or len(seen) > _MOST_REDIRECTS
-            ):
+            if following is None or not is_same or following.path != target.endpoint.path or len(seen) > MOST_REDIRECTS:
                 return path
             seen.add(following)
             target = replace(target, endpoint=following)
@@ -199,8 +194,7 @@ class Walker:
 
 def public_context(tls: Tls) -> ssl.SSLContext:
     """Trust the CAs of the system as well as those of the nodes: a public address may have either."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = client_context()
     folder = ssl.get_default_verify_paths().capath
     # OpenSSL reads from a folder only the CA that it needs; the file with all of them takes a tenth of a second
     is_usual = os.environ.get("SSL_CERT_FILE") in {None, f"{folder}/ca-certificates.crt"}

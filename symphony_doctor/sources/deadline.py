@@ -148,24 +148,7 @@ async def run_in_thread(work: Callable[[], T], deadline: Deadline) -> T:
 
     The thread is a daemon: a file system that never answers does not keep the doctor from ending.
     """
-    loop = asyncio.get_running_loop()
-    done: asyncio.Future[T] = loop.create_future()
-
-    def settle(set_it: Callable[[], None]) -> None:
-        if not done.done():
-            set_it()
-
-    def target() -> None:
-        try:
-            result = work()
-        except BaseException as error:  # noqa: BLE001 - handed over to the waiting side as it is
-            finish, value = done.set_exception, _raisable(error)
-            _hand_over(loop, lambda: settle(lambda: finish(value)))
-        else:
-            _hand_over(loop, lambda: settle(lambda: done.set_result(result)))
-
-    threading.Thread(target=target, daemon=True).start()
-    return await asyncio.wait_for(done, deadline.remaining)
+    return await asyncio.wait_for(asyncio.wrap_future(_DaemonThreads(1).submit(work)), deadline.remaining)
 
 
 def _raisable(error: BaseException) -> BaseException:
@@ -178,10 +161,3 @@ def _raisable(error: BaseException) -> BaseException:
     replaced = RuntimeError(f"the work raised {type(error).__name__}")
     replaced.__cause__ = error
     return replaced
-
-
-def _hand_over(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
-    try:
-        loop.call_soon_threadsafe(callback)
-    except RuntimeError:
-        return  # the loop has ended: nobody waits any more

@@ -1,14 +1,9 @@
-"""The UI ports: GET of the four public endpoints of each instance, all at once.
-
-The standard library's client is used in threads: it follows no redirect and knows no proxy, and each
-request has the deadline of its node.
-"""
+"""The UI ports: GET of the four public endpoints of each instance, all at once."""
 
 from __future__ import annotations
 
 import asyncio
 import math
-import ssl
 from collections.abc import Callable
 
 from symphony_doctor.formats import symphony_info
@@ -16,7 +11,8 @@ from symphony_doctor.formats.nats.health import complaints
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.services import Ui, UiAnswer
 from symphony_doctor.sources.advertised import KnownGreeting, greet_advertised
-from symphony_doctor.sources.deadline import Deadline, connection_failure, describe_connection_error, run_in_thread
+from symphony_doctor.sources.deadline import Deadline, connection_failure, describe_connection_error
+from symphony_doctor.sources.http_client import NotHttpError, get
 from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.observation import Address
 
@@ -77,38 +73,13 @@ async def ask_peer(
     return None
 
 
-async def fetch(
-    address: Address, path: str, most: int, deadline: Deadline, tls: ssl.SSLContext | None = None
-) -> tuple[int, bytes]:
-    """Return the status of a GET and ``most`` bytes of its body. Raises as ``http.client``, and ``TimeoutError``."""
-    import http.client  # noqa: PLC0415 - only where a port is asked: start-up time
-
-    def request() -> tuple[int, bytes]:
-        seconds = max(0.1, deadline.remaining)
-        connection = (
-            http.client.HTTPConnection(address.host, address.port, timeout=seconds)
-            if tls is None
-            else http.client.HTTPSConnection(address.host, address.port, timeout=seconds, context=tls)
-        )
-        try:
-            connection.request("GET", path, headers={"Accept": "application/json", "User-Agent": "symphony-doctor"})
-            response = connection.getresponse()
-            return response.status, response.read(most)
-        finally:
-            connection.close()
-
-    return await run_in_thread(request, deadline)
-
-
 async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> tuple[UiAnswer, bytes]:
-    import http.client  # noqa: PLC0415 - only where a UI port is asked: start-up time
-
     try:
-        status, body = await fetch(address, path, MOST, deadline)
+        response = await get(address.host, address.port, path, deadline, most=MOST)
     except TimeoutError:
         return UiAnswer(path, None, ("accepts the connection but does not respond",)), b""
-    except http.client.HTTPException:
+    except NotHttpError:
         return UiAnswer(path, None, ("does not respond with HTTP",)), b""
     except (OSError, ValueError) as error:
         return UiAnswer(path, None, (describe_connection_error(error),)), b""
-    return UiAnswer(path, status, complaints(body, fingerprint)), body
+    return UiAnswer(path, response.status, complaints(response.body, fingerprint)), response.body

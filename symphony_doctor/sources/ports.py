@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Iterator, Mapping
+from http import HTTPStatus
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,11 +12,9 @@ from symphony_doctor.model.certificate import Certificate, Port, PortCertificate
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.sources.deadline import Deadline, connection_failure, format_address
 from symphony_doctor.sources.discovery.container import AddressMap
+from symphony_doctor.sources.http_client import NotHttpError, get
 from symphony_doctor.sources.nats.tls import certificate_at
 from symphony_doctor.sources.observation import NodeFiles, PortProbe, ServerAnswers
-
-_ENOUGH = 1024
-"""Bytes of an HTTP answer that are read: its status and, of an error, the words."""
 
 
 class Asked(Struct, frozen=True):
@@ -76,16 +74,10 @@ async def _plain_http(host: str, port: int, deadline: Deadline) -> Missing | Non
     """Ask a port in plain HTTP; ``None`` where what it answers is not that, so that TLS is worth a try."""
     where = format_address(host, port)
     try:
-        async with asyncio.timeout(deadline.remaining):
-            reader, writer = await asyncio.open_connection(host, port)
-            try:
-                writer.write(f"GET /api/v1/ping HTTP/1.1\r\nHost: {where}\r\nConnection: close\r\n\r\n".encode())
-                answer = await reader.read(_ENOUGH)
-            finally:
-                writer.transport.abort()
+        response = await get(host, port, "/api/v1/ping", deadline)
     except TimeoutError:
         return Missing.of(Reason.REQUEST_TIMED_OUT, where)
-    except ConnectionResetError:
+    except (ConnectionResetError, NotHttpError):
         return None
     except ConnectionRefusedError:
         # that the interface is down is not for its certificate to say
@@ -93,6 +85,4 @@ async def _plain_http(host: str, port: int, deadline: Deadline) -> Missing | Non
     except (OSError, UnicodeError, OverflowError) as error:
         return connection_failure(error, where)
     # a port with TLS answers plain HTTP with 400, with an alert, or not at all
-    if answer.startswith(b"HTTP/") and answer.split(b" ", 2)[1:2] != [b"400"]:
-        return Missing.of(Reason.NO_TLS, where)
-    return None
+    return None if response.status == HTTPStatus.BAD_REQUEST else Missing.of(Reason.NO_TLS, where)

@@ -26,6 +26,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.sources.files.reading import read_file, read_text
 from symphony_doctor.sources.node.tokens import token_of
+from symphony_doctor.sources.tls_context import client_context
 
 _LIMIT = 1024 * 1024
 
@@ -86,12 +87,11 @@ def _written_at(path: Path | None) -> int:
 def _context(tls: Tls, _versions: tuple[int, ...], *, checks_name: bool) -> ssl.SSLContext:
     """Return one context for all connections: reading the authorities of the system takes longer than an answer."""
     try:
-        context = ssl.create_default_context(cafile=str(tls.authority) if tls.authority else None)
+        context = client_context(tls.authority, trusts_system=tls.authority is None)
     except (OSError, ValueError):
         raise InputError(f"{tls.authority} contains no CA certificate in PEM format") from None
     context.check_hostname = checks_name
     for path in tls.of_nodes if tls.authority is None else ():
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         found = read_text(path, _LIMIT)
         with suppress(OSError, ValueError):  # checks report a file that cannot be used
             context.load_verify_locations(

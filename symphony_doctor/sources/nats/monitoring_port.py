@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 from urllib.parse import urlencode
@@ -15,9 +14,9 @@ from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.configuration import MonitoringListen
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.server import Greeting
-from symphony_doctor.sources import http as web
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.discovery.container import AddressMap
+from symphony_doctor.sources.http_client import NotHttpError, get
 from symphony_doctor.sources.nats import monitoring
 from symphony_doctor.sources.nats.connection import MOST
 from symphony_doctor.sources.nats.credentials import Tls
@@ -61,12 +60,15 @@ class MonitoringPort:
         path = f"{self._base}/{endpoint.lower()}?{urlencode(query)}"
         try:
             # the health check has its result in the body, whatever the status
-            _, body = await web.fetch(self._address, path, MOST, deadline, self._context)
+            body = (
+                await get(self._address.host, self._address.port, path, deadline, most=MOST, tls=self._context)
+            ).body
             found = msgspec.json.decode(body, type=answer)
         except TimeoutError:
             return Missing.of(Reason.REQUEST_TIMED_OUT, endpoint)
-        except (*NOT_JSON, http.client.HTTPException) as error:
-            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, f"an unexpected response: {type(error).__name__}")
+        except (*NOT_JSON, NotHttpError) as error:
+            kind = error if isinstance(error, NotHttpError) else type(error).__name__
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, f"an unexpected response: {kind}")
         except (OSError, ValueError) as error:
             return connection_failure(error, self._address.text)
         if self._record is not None and is_recorded:

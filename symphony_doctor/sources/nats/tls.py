@@ -20,6 +20,7 @@ from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.sources.deadline import Deadline, connection_failure, format_address
+from symphony_doctor.sources.tls_context import client_context
 
 _CHUNK = 16 * 1024
 
@@ -87,7 +88,7 @@ def presented_chain(connection: ssl.SSLObject) -> tuple[bytes, ...]:
 @cache
 def unverified_context(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
     """Return a context that accepts every certificate; ``own`` are a client certificate and its key."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = client_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     # a weak certificate is to be seen too

@@ -25,6 +25,7 @@ from symphony_doctor.lab import certificates, startup
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from tests.support.diagnosing import Doctor, StartBroken, above_info, roots
+from tests.support.plain_ca import plain_ca
 from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
@@ -331,3 +332,17 @@ def test_rt002_fault_an_address_learned_from_a_peer_is_in_no_certificate(start: 
     assert (root["code"], root["nodes"]) == ("RT002", ["node2"])
     assert "IP address" in root["detail"]
     assert found == {("RT002", "error"), ("RT002", "warning")}, "what the logs say follows from it"
+
+
+def test_a_login_with_a_ca_of_plain_openssl(start: Callable[..., Lab], tmp_path: Path) -> None:
+    """The default context of Python 3.13 rejects a CA without the key usage extension."""
+    lab, authority = start(nodes=1, tls=True), plain_ca()
+    issued, folder = authority.issue_cert(*certificates.NAMES), lab.nodes[0].directory / certificates.FOLDER
+    issued.cert_chain_pems[0].write_to_path(folder / certificates.CERTIFICATE)
+    issued.private_key_pem.write_to_path(folder / certificates.KEY)
+    authority.cert_pem.write_to_path(file := tmp_path / "plain.pem")
+    asyncio.run(lab.restart_node("node1"))
+    _, report, _ = run("--server", *lab.urls(), "--creds", str(lab.system_credentials), "--tlsca", str(file))
+    assert [check["status"] for check in report["checks"] if check["code"] == "JS003"] == ["passed"], reasons(
+        report, "JS003"
+    )
