@@ -2,8 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
 from symphony_doctor.model import timing
+from symphony_doctor.model.check import Check
+
+
+def one_sample(reason: str) -> Callable[[Check], Check]:
+    """Exempt a check of live state from the confirmation by a second sample. Write it above ``@check``."""
+    return lambda check: replace(check, why_one_sample=reason)
+
 
 __all__ = [
+    "one_sample",
     "timing",
 ]

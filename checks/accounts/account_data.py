@@ -37,6 +37,7 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.trust import account_flaw, validity
 from ..common.wording import AT_RISK, DIVIDED, account_words, listing, short_key, token_words, verb
@@ -378,6 +379,7 @@ def _not_loaded(cluster: Cluster, account: str, on: dict[str, int]) -> Finding:
     )
 
 
+@one_sample("it reports past events")
 @check("AC006", name="resolver-fetch-off", severity=Severity.WARNING, needs=(Kind.SERVER,))
 def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iterator[Finding | Gap]:
     """A server was reloaded since its start: it does not fetch missing account JWTs until it restarts.

@@ -42,6 +42,7 @@ from symphony_doctor.api import (
     on_each,
     path_argument,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.terminating import terminating
 from ..common.wording import DIVIDED, STORE_FAILS
@@ -359,6 +360,7 @@ _NEEDS_START = "not supported"
 """In the reason of a refused reload: the file is valid, and only a start loads it."""
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "CF011",
     name="config-not-loaded",

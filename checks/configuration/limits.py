@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     known,
     size_words,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.streams import largest_reservations
 from ..common.terminating import known_of_staying
@@ -32,6 +33,7 @@ _LIMITS = ("max_mem", "max_file")
 _Sizes = dict[str, Seen[int | None]]
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "CF003",
     name="jetstream-limits",

@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     known,
     separating_settings,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.wording import DIVIDED, listing, short_key, verb
 from ..remedies.commands import with_action
@@ -39,6 +40,7 @@ _CONSEQUENCES = {
 }
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "CF014",
     name="next-start-separates",

@@ -26,6 +26,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
 from ..common.cuts import Cut, Limit, find_cut
@@ -38,6 +39,7 @@ _LINGERING = 1.0
 _NO_ADDRESS = Missing.of(Reason.UNKNOWN, detail="the address of a node without routes")
 
 
+@one_sample("it reports past events")
 @check(
     "LB012",
     name="lb-connections-cut",
@@ -136,6 +138,7 @@ def _ping_more_often(cluster: Cluster, seconds: int) -> Remedy:
     )
 
 
+@one_sample("it reports past events")
 @check(
     "LB013",
     name="lb-connections-fail",

@@ -28,6 +28,7 @@ from symphony_doctor.api import (
     check,
     is_address,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.wording import DOWN, SLOW_SERVER, listing
 from .common import SOURCE
@@ -44,6 +45,7 @@ _RELOADED = frozenset({"nginx", "HAProxy", "Caddy"})
 _DAY = 86400
 
 
+@one_sample("a load balancer can lead the next connection to another node")
 @check(
     "LB005",
     name="lb-http-fails",
@@ -73,6 +75,7 @@ def lb_http_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from _judge(cluster, Protocol.HTTP)
 
 
+@one_sample("a load balancer can lead the next connection to another node")
 @check(
     "LB006",
     name="lb-websocket-fails",
@@ -106,6 +109,7 @@ def lb_websocket_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from _judge(cluster, Protocol.WEBSOCKET)
 
 
+@one_sample("a load balancer can lead the next connection to another node")
 @check(
     "LB007",
     name="lb-nats-fails",

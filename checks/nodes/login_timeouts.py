@@ -18,6 +18,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
 from ..common.route_targets import is_loopback
@@ -27,6 +28,7 @@ from ..remedies.commands import edit
 _LEAST_SHARE = 0.2
 
 
+@one_sample("it reports past events")
 @check("SV017", name="login-timeouts", severity=Severity.WARNING, needs=(Kind.SERVER,), explained_by=SLOW_SERVER)
 def login_timeouts(
     cluster: Cluster, *, least_attempts: float = 4, recent_seconds: float = 300

@@ -31,12 +31,14 @@ from symphony_doctor.api import (
     known,
     size_words,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import FULL_DISK
 from ..remedies.commands import RESTART, describe_container, edit, report
 
 
+@one_sample("a server is below its limit again after each refusal")
 @check(
     "SV006",
     name="server-limit",
@@ -166,6 +168,7 @@ _STALLED = 3
 _NOT_HERE = Missing(State.ABSENT, "no server of the cluster runs where the doctor reads files")
 
 
+@one_sample("the source has watched the server for seconds")
 @check(
     "SV007",
     name="disk-stalled",

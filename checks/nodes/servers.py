@@ -31,6 +31,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.clocks import THIS_MACHINE, Clock, electing, odd_clocks
 from ..common.wording import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, STORE_FAILS, STORE_OUTDATED, differing, listing, verb
@@ -143,6 +144,7 @@ def _misses_stream(problems: tuple[str, ...]) -> bool:
     return any("stream not found" in each or "group node missing" in each for each in problems)
 
 
+@one_sample("the source has watched the server for seconds")
 @check(
     "SV014",
     name="changes-not-applied",
@@ -314,6 +316,7 @@ def _ahead(seconds: float, other: str) -> str:
     return f"{_since(size) if size >= _HOUR else f'{size:.1f} s'} {'ahead of' if seconds > 0 else 'behind'} {other}"
 
 
+@one_sample("it reports past events")
 @check(
     "SV005",
     name="slow-consumers",

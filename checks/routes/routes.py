@@ -29,6 +29,7 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.route_pools import lacks_connections, route_ends
 from ..common.route_targets import (
@@ -123,6 +124,7 @@ def _name_cluster(nodes: list[str], name: str | None) -> Remedy:
     )
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "RT002",
     name="route-missing",

@@ -36,6 +36,7 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.chains import by_issuer, chain_finding, nodes_of
 from ..common.handshakes import handshake_cause
@@ -48,6 +49,7 @@ from ..remedies.commands import RESTART, copy_key, edit
 _Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "RT007",
     name="route-tls",

@@ -29,6 +29,7 @@ from symphony_doctor.api import (
     is_address,
     known,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.wording import DIVIDED, listing
 from ..load_balancer.common import SOURCE, pools_of
@@ -40,6 +41,7 @@ _NOTHING = Missing.of(Reason.NOT_GIVEN, detail="certificate or server name to co
 _FIXED = "Every API token contains this name, and only a new setup changes it."
 
 
+@one_sample("a load balancer can lead the next connection to another node")
 @check(
     "SY004",
     name="external-host-name",

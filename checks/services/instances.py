@@ -30,6 +30,7 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.wording import DOWN, SLOW_SERVER, listing, verb
 from ..remedies.commands import WAIT, one_by_one, probe_address
@@ -93,6 +94,7 @@ def _release(version: str) -> tuple[list[int], bool, list[int], str]:
     return numbers[0], not rest, numbers[1], rest
 
 
+@one_sample("a load balancer can lead the next connection to another node")
 @check(
     "SY007",
     name="advertised-nats-address",

@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.terminating import known_of_staying
 from ..common.wording import IDENTITY, listing, size_setting, verb
@@ -24,6 +25,7 @@ from ..remedies.commands import edit, restart
 _SUGGESTED = 256 * 2**20
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "SY005",
     name="no-memory-for-mirrors",

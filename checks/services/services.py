@@ -30,6 +30,7 @@ from symphony_doctor.api import (
     plural,
     replicas_wanted,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, listing, verb
@@ -208,6 +209,7 @@ def ui_origin_refused(
         )
 
 
+@one_sample("another instance can answer the next request")
 @check(
     "EX001",
     name="cluster-info-disagrees",

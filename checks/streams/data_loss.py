@@ -40,6 +40,7 @@ from symphony_doctor.api import (
     plural,
     will_be_clustered,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.backups import adopt, back_up_and_restore
@@ -435,6 +436,7 @@ def _unreachable_streams(
     return found
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "DL004",
     name="store-change-pending",

@@ -34,6 +34,7 @@ from symphony_doctor.api import (
     known,
     plural,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.wording import DIVIDED, by_server_name, listing, verb
 from ..remedies.replicas import rebuild
@@ -53,6 +54,7 @@ _DAMAGE = {
 }
 
 
+@one_sample("the source reads suspect blocks twice")
 @check(
     "JS025",
     name="message-block-damaged",
@@ -94,6 +96,7 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _finding(cluster, node, damaged, f"{verb(len(damaged), 'is', 'are')} damaged on {node.name}")
 
 
+@one_sample("the source reads suspect blocks twice")
 @check(
     "JS026",
     name="replica-content-differs",

@@ -35,6 +35,7 @@ from symphony_doctor.api import (
     on_each,
     store_reason,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, RESTART, open_file, together
@@ -353,6 +354,7 @@ _TEMPORARY = re.compile(r"/(?:dev/shm|run)/.*|/tmp/(?:[^/]+/)?jetstream")
 """Directories that a reboot empties. Deeper ones are those of tests."""
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "JS015",
     name="store-temporary",

@@ -27,6 +27,7 @@ from symphony_doctor.api import (
     replicas_wanted,
     unlisted_accounts,
 )
+from symphony_doctor.internal_api import one_sample
 
 from ..common.streams import EXPIRED, STORED, YOUNG, members_of, subject_of
 from ..common.wording import (
@@ -48,6 +49,7 @@ from ..remedies.scaling import resubmit, set_replicas
 from ..remedies.single_copies import scale_if_small
 
 
+@one_sample("a setting does not change by itself")
 @check(
     "JS001",
     name="replicas-too-low",

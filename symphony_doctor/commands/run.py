@@ -211,7 +211,7 @@ async def keep_watching(
     async with node_hosts(request.directories, request.environment) as hosts, Session() as session:
         while True:
             began, used = time.monotonic(), _processor_seconds()
-            report = await run_checks(replace(request, session=session), hosts=hosts)
+            report = await run_checks(replace(request, session=session), hosts=hosts, before=before)
             await session.tidy()
             shown = summarise(report)
             lines = list(change_lines(before, shown))

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.run import Outcome, outcome_of
+from symphony_doctor.engine.run import Outcome
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Severity, Subject
-from symphony_doctor.model.report import Status
 
 
 def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence[Outcome]:
@@ -33,14 +32,8 @@ def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence
         )
     }
     return tuple(
-        outcome_of(
-            each.check,
-            (finding for finding in each.findings if (each.check.code, finding) not in explained),
-            each.result.gaps,
-            each.result.duration_ms / 1000,
-            cluster,
-        )
-        if each.check.is_fallback and each.result.status is Status.FAILED
+        each.with_results((found for found in each.findings if (each.check.code, found) not in explained), (), cluster)
+        if each.check.is_fallback
         else each
         for each in outcomes
     )

@@ -1,25 +1,77 @@
-"""Separates faults from what a busy cluster shows for a moment: a finding must be in two samples.
+"""Separates faults from passing states: a finding about live state must be in two samples.
 
-With one sample, a finding of a check with ``must_last`` becomes a gap with the reason ``UNCONFIRMED``. A check that
-compares the samples itself yields such a gap. The gap asks the workflow for a second sample. Where none can be taken,
-it stays in the report, which is then neither healthy nor an alarm.
+``suspects`` are the findings that a second sample must confirm. If it ``refutes`` one, the cluster has changed, and a
+third sample decides. Where no second sample can be taken, as in a bundle, the findings of one sample count.
+
+A check with ``must_last`` is stricter, because a healthy cluster shows its findings too. With one sample, they become a
+gap with the reason ``UNCONFIRMED``, so the report is neither healthy nor an alarm. A check that measures a change
+between the samples yields such a gap itself.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.run import DEADLINE, Outcome, outcome_of, run
+from symphony_doctor.engine.providers import GROUP
+from symphony_doctor.engine.run import DEADLINE, Outcome, run
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.finding import Finding, Gap, Severity, Subject
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import ReportedFinding, Status
 
 _MOST_NAMED: Final = 3
 """Unconfirmed findings of one check whose titles a report shows."""
+
+_CONFIGURATION: Final = frozenset({
+    Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG, Kind.SERVER_NAME, Kind.CLUSTER_NAME, Kind.OPERATOR, Kind.SYSTEM_ACCOUNT,
+    Kind.PRELOAD, Kind.JETSTREAM_ENABLED, Kind.ACCOUNT_CLAIMS, Kind.LISTENERS, Kind.VERSION, Kind.ROUTE_TLS,
+    Kind.CERTIFICATES, Kind.LOAD_BALANCERS, Kind.CREDENTIALS,
+})  # fmt: skip
+_HISTORY: Final = frozenset({Kind.LOG, Kind.LOST_CLIENTS, Kind.BACKUPS, Kind.PROBE})
+LIVE: Final = frozenset(Kind) - _CONFIGURATION - _HISTORY
+"""The evidence that can be different a moment later without an operator's action."""
+
+
+def is_confirmed(check: Check) -> bool:
+    """Tell whether the findings of a check need a second sample."""
+    is_built_in = str(getattr(check.function, "__module__", "")).startswith(f"{GROUP}.")
+    return check.must_last or (is_built_in and not check.why_one_sample and not LIVE.isdisjoint(check.needs))
+
+
+def suspects(outcomes: Sequence[Outcome]) -> list[ReportedFinding]:
+    """Return the warnings and errors that a second sample must confirm. A related finding follows its cause."""
+    codes = {each.check.code for each in outcomes if is_confirmed(each.check) and not each.check.must_last}
+    roots = (each for each in explain(outcomes) if each.cause is None)
+    return [each for each in roots if each.code in codes and each.severity > Severity.INFO]
+
+
+def refutes(second: Sequence[Outcome], first: Sequence[Outcome], found: Iterable[ReportedFinding]) -> bool:
+    """Tell whether the second sample has the evidence for a finding of the first one, and does not show it."""
+    before = {each.check.code: each for each in first}
+    judged = {each.check.code for each in second if _has_seen(each, before[each.check.code])}
+    again = {(each.id, each.finding.nodes, each.severity) for each in explain(second)}
+    return any(each.code in judged and (each.id, each.finding.nodes, each.severity) not in again for each in found)
+
+
+def with_passed(
+    third: Sequence[Outcome], first: Sequence[Outcome], found: Sequence[ReportedFinding], cluster: Cluster
+) -> Iterable[Outcome]:
+    """Yield the outcomes of the third sample, with a note on each finding of the first one that is gone.
+
+    Without the note, a fault that comes and goes would leave no trace.
+    """
+    for now, before in zip(third, first, strict=True):
+        subjects = {each.subject for each in now.findings}
+        gone = [each.finding for each in found if each.code == now.check.code and each.finding.subject not in subjects]
+        if before.findings and not is_confirmed(now.check):
+            yield before
+        elif gone and _has_seen(now, before):
+            yield now.with_results((*now.findings, _note(gone)), (), cluster)
+        else:
+            yield now.with_results(now.findings, _gaps(gone), cluster)
 
 
 def run_lasting(
@@ -76,26 +128,31 @@ def _doubts(outcomes: Sequence[Outcome]) -> dict[str, set[Subject]]:
 
 
 def _lasting(now: Outcome, doubts: set[Subject], before: Outcome | None, cluster: Cluster) -> Outcome:
-    if now.result.status is Status.CRASHED:
-        return now
     unseen = doubts - {each.subject for each in before.findings} if before is not None else doubts
     kept = [each for each in now.findings if each.subject not in unseen]
     new = [each for each in now.findings if each.subject in unseen]
     # a sample that lacked the evidence does not show that the finding was absent
-    is_refuted = before is not None and _has_seen(before, now)
-    gaps = (*now.result.gaps, *(() if is_refuted else _gaps(new)))
-    return outcome_of(now.check, kept, gaps, now.result.duration_ms / 1000, cluster)
+    is_refuted = before is not None and _has_seen(before, now, {Reason.ONE_SAMPLE, Reason.UNCONFIRMED})
+    return now.with_results(kept, () if is_refuted else _gaps(new), cluster)
 
 
-def _has_seen(before: Outcome, now: Outcome) -> bool:
-    """Tell whether the earlier sample had the evidence of the later one."""
-    own = {Reason.ONE_SAMPLE, Reason.UNCONFIRMED}
-    lacking = {gap.node for gap in before.result.gaps if gap.missing.reason not in own}
-    return before.result.status is not Status.CRASHED and lacking <= {gap.node for gap in now.result.gaps}
+def _has_seen(one: Outcome, other: Outcome, ignored: Collection[Reason] = ()) -> bool:
+    """Tell whether a check had all the evidence in one sample that it had in the other."""
+    lacking = {gap.node for gap in one.result.gaps if gap.missing.reason not in ignored}
+    return one.result.status is not Status.CRASHED and lacking <= {gap.node for gap in other.result.gaps}
 
 
 def _gaps(findings: Sequence[Finding]) -> Iterable[Gap]:
-    titles = [each.title for each in findings]
-    if titles:
-        more = f" (and {len(titles) - _MOST_NAMED:,} more)" if len(titles) > _MOST_NAMED else ""
-        yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail="; ".join(titles[:_MOST_NAMED]) + more))
+    if findings:
+        yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=_titles(findings)))
+
+
+def _note(findings: Sequence[Finding]) -> Finding:
+    title = f"Some seconds earlier: {_titles(findings)}"
+    detail = "The newest sample no longer has this finding. Use --watch to see whether it returns."
+    return Finding(title, detail, Subject("cluster", "passing state"), (), (), (), Severity.INFO)
+
+
+def _titles(findings: Sequence[Finding]) -> str:
+    more = f" (and {len(findings) - _MOST_NAMED:,} more)" if len(findings) > _MOST_NAMED else ""
+    return "; ".join(each.title for each in findings[:_MOST_NAMED]) + more

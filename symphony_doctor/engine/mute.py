@@ -37,6 +37,11 @@ def mute(report: Report, checks: Iterable[Check], mutes: Iterable[Mute]) -> Repo
     )
 
 
+def has_mute(item: ReportedFinding, mutes: Iterable[Mute]) -> bool:
+    """Tell whether a mute names a finding, so that the operator knows it."""
+    return any(each.code == item.code and _is_meant(each, item.finding.subject) for each in mutes)
+
+
 class _Trees:
     """Findings with all that they explain."""
 

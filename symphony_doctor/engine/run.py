@@ -38,6 +38,13 @@ class Outcome(Struct, frozen=True):
     result: CheckResult
     findings: tuple[Finding, ...]
 
+    def with_results(self, findings: Iterable[Finding], more_gaps: Iterable[Gap], cluster: Cluster) -> Outcome:
+        """Return the outcome with other findings and with further gaps. A crash stays as it is."""
+        if self.result.status is Status.CRASHED:
+            return self
+        said = _Said(tuple(findings), (*self.result.gaps, *more_gaps), "", self.result.duration_ms / 1000)
+        return Outcome(self.check, _result(self.check, said, cluster), said.findings)
+
 
 class _Said(Struct, frozen=True):
     findings: tuple[Finding, ...]
@@ -76,14 +83,6 @@ def run(
         result = _Said((), (), said.text, said.seconds) if isinstance(said, Failure) else said
         outcomes.append(Outcome(check, _result(check, result, cluster), result.findings))
     return tuple(outcomes)
-
-
-def outcome_of(
-    check: Check, findings: Iterable[Finding], gaps: Iterable[Gap], seconds: float, cluster: Cluster
-) -> Outcome:
-    """Return the outcome of a check that has yielded these findings and gaps."""
-    said = _Said(tuple(findings), tuple(gaps), "", seconds)
-    return Outcome(check, _result(check, said, cluster), said.findings)
 
 
 def _result(check: Check, said: _Said, cluster: Cluster) -> CheckResult:

@@ -81,6 +81,8 @@ class Check(Struct, frozen=True):
     """it reports only what no other finding explains: the engine drops the rest"""
     symptom: str = ""
     """what several of its findings state together, after their number: ``streams have no leader``"""
+    why_one_sample: str = ""
+    """only for built-in checks of live state: the reason why their findings need no second sample"""
 
     def __post_init__(self) -> None:
         """Validate every field that the engine and the reports rely on."""

@@ -17,9 +17,6 @@ from msgspec.structs import replace
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
-PAUSE: Final = 1.0
-"""Seconds before the second look: an orderly change of leaders takes less."""
-
 _GONE: Final = frozenset(
     {Reason.CONNECTION_LOST, Reason.CONNECTION_FAILED, Reason.NO_RESPONDER, Reason.REFUSED, Reason.RESET}
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
 from msgspec import Struct
@@ -272,6 +272,11 @@ class Sample(Struct, frozen=True):
 
     observed_at: float
     observations: tuple[ServerAnswers, ...]
+
+    @classmethod
+    def of(cls, observed_at: float, observations: Iterable[Observation]) -> Sample:
+        """Return the responses of the servers among some observations."""
+        return cls(observed_at, tuple(each for each in observations if isinstance(each, ServerAnswers)))
 
 
 class Snapshot(Struct, frozen=True):

@@ -7,9 +7,9 @@ import secrets
 import shutil
 import sys
 import time
-from collections.abc import Iterable
-from functools import partial
+from collections.abc import Collection, Iterable
 from pathlib import Path
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -19,13 +19,13 @@ from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.engine.diagnose import diagnose, report_of
-from symphony_doctor.engine.lasting import run_lasting, unconfirmed
 from symphony_doctor.engine.summarise import summarise
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.cluster import Cluster, with_earlier
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.report import Report
+from symphony_doctor.polling import now
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
@@ -35,9 +35,9 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.surroundings import Access, Surroundings
-from symphony_doctor.workflows.gather import cluster_of, gather, pause_or_stop, until_stopped
+from symphony_doctor.workflows.gather import pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, next_command
-from symphony_doctor.workflows.second_sample import second_sample
+from symphony_doctor.workflows.second_sample import Sampler
 
 _PAUSE = 1.0
 """Seconds between two looks while waiting."""
@@ -52,21 +52,10 @@ async def diagnose_cluster(
     request: Request,
     checks: Iterable[Check],
     known: Secrets,
-    *,
-    problems: Iterable[str] = (),
-    wait: float = 0.0,
-    stoppable: bool = False,
-    hosts: NodeHosts | None = None,
+    **options: Any,  # noqa: ANN401 - passed on
 ) -> Report:
-    """Gather and judge; with ``wait`` again and again until healthy or until so many seconds are over.
-
-    What it still waits for is said on standard error, each time that it changes. Where it is ``stoppable``, Ctrl-C
-    ends it with what is there, marked as interrupted. ``hosts`` are used again where this is done repeatedly.
-    """
-    report, cluster = await diagnose_with_snapshot(
-        request, checks, known, problems=problems, wait=wait, stoppable=stoppable, hosts=hosts
-    )
-    return for_people(report, cluster, request)
+    """Return the confirmed report of ``diagnose_with_snapshot``, with the commands that a person can run next."""
+    return for_people(*await diagnose_with_snapshot(request, checks, known, confirms=True, **options), request)
 
 
 def for_people(report: Report, cluster: Cluster, request: Request) -> Report:
@@ -89,56 +78,44 @@ async def diagnose_with_snapshot(
     wait: float = 0.0,
     stoppable: bool = False,
     hosts: NodeHosts | None = None,
+    confirms: bool = False,
+    before: Report | None = None,
 ) -> tuple[Report, Cluster]:
-    """Do as ``diagnose_cluster``, and return the snapshot too."""
-    selected_checks, reasons = tuple(checks), tuple(problems)
-    until = time.monotonic() + wait
-    before: Report | None = None
+    """Return a report and the newest sample. With ``wait``, repeat until healthy, for at most so many seconds.
+
+    With ``confirms``, findings about live state need a second sample, unless their check had findings ``before``. A
+    caller that waits for findings to end leaves it off: its next round is the second sample. If it is ``stoppable``,
+    Ctrl-C returns what is there, marked as interrupted. ``hosts`` are connections to use again.
+    """
+    sampler, reasons = Sampler(request, tuple(checks), known, hosts, stoppable), tuple(problems)
+    codes = {each.code for each in sampler.checks if confirms and not wait}
+    codes -= {each.code for each in before.findings} if before is not None else set()
+    # the pauses are not those of `poll`, because Ctrl-C must end them
+    until = now() + wait
     while True:
         began = time.process_time()
-        report, cluster = await _diagnose_once(request, selected_checks, known, reasons, hosts, stoppable=stoppable)
+        report, cluster = await _diagnose_once(sampler, codes, reasons)
         if report.is_interrupted:
             tell_interrupted()
-        if report.is_interrupted or report.is_healthy or time.monotonic() >= until:
+        if report.is_interrupted or report.is_healthy or now() >= until:
             return report, cluster
-        tell_waiting(before, report, selected_checks, until - time.monotonic(), known)
+        tell_waiting(before, report, sampler.checks, until - now(), known)
         before = report
-        pause = min(pause_after(time.process_time() - began, _PAUSE), max(0.0, until - time.monotonic()))
+        pause = min(pause_after(time.process_time() - began, _PAUSE), max(0.0, until - now()))
         if await (pause_or_stop(pause) if stoppable else asyncio.sleep(pause, result=False)):
             tell_interrupted()
             return replace(report, is_interrupted=True), cluster
 
 
-async def _diagnose_once(
-    request: Request,
-    checks: tuple[Check, ...],
-    known: Secrets,
-    problems: tuple[str, ...],
-    hosts: NodeHosts | None,
-    *,
-    stoppable: bool,
-) -> tuple[Report, Cluster]:
-    """Run all checks on one sample, and those with an unconfirmed finding again on a second one."""
-    seen, stopped = await until_stopped(partial(gather, known=known, hosts=hosts), request, stoppable=stoppable)
-    taken_at, cluster, later = time.monotonic(), cluster_of(seen), None
-    run = partial(run_lasting, parameters=request.judging.parameters)
-    with checking_notice(cluster):
-        outcomes = run(checks, cluster)
-    doubtful = unconfirmed(outcomes)
-    if doubtful and request.is_live and not stopped and seen.earlier is None:
-        needs = {kind for each in doubtful for kind in each.needs}
-        sampling = partial(second_sample, known=known, hosts=hosts, first=seen, needs=needs, taken_at=taken_at)
-        second, stopped = await until_stopped(sampling, request, stoppable=stoppable)
-        if not stopped:
-            later = with_earlier(cluster_of(second), cluster)
-            confirmed = {each.check.code: each for each in run(doubtful, later)}
-            outcomes = tuple(confirmed.get(each.check.code, each) for each in outcomes)
-    surroundings = surroundings_of(request, cluster)
+async def _diagnose_once(sampler: Sampler, codes: Collection[str], problems: Iterable[str]) -> tuple[Report, Cluster]:
+    found = await sampler.judge(codes)
+    cluster, judging = found.cluster, sampler.request.judging
+    surroundings = surroundings_of(sampler.request, cluster)
     with checking_notice(cluster):
         report = report_of(
-            outcomes, cluster, later=later, problems=problems, judging=request.judging, surroundings=surroundings
+            found.outcomes, cluster, later=found.later, problems=problems, judging=judging, surroundings=surroundings
         )
-    return replace(report, is_interrupted=stopped), cluster if later is None else later
+    return replace(report, is_interrupted=found.is_interrupted), found.later or cluster
 
 
 def judge(request: Request, checks: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:

@@ -15,12 +15,13 @@ from msgspec.structs import replace
 
 from symphony_doctor.assemble import Scope, assemble
 from symphony_doctor.console.progress import with_progress_display
+from symphony_doctor.model import timing
 from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.cluster import Cluster, with_earlier
 from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import collect
-from symphony_doctor.sources.contradictions import PAUSE, contradictions, drop_contradictions
+from symphony_doctor.sources.contradictions import contradictions, drop_contradictions
 from symphony_doctor.sources.name_redaction import names_in, places_in, without_secrets
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import (
@@ -127,8 +128,10 @@ async def _settled(
     found = contradictions(seen)
     if not found or not request.network:
         return seen
-    with request.control.telling("servers", "retrying because of contradictory responses", PAUSE):
-        over = await request.control.pause(PAUSE)
+    if request.earlier is not None and found == contradictions(request.earlier.observations):
+        return seen  # it has lasted since the earlier sample
+    with request.control.telling("servers", "retrying because of contradictory responses", timing.HEARTBEAT):
+        over = await request.control.pause(timing.HEARTBEAT)
     if over:
         return seen
     if before_retry is not None:
@@ -154,7 +157,7 @@ async def _earlier(
         )
         if request.control.is_over:
             return first, seen
-        first = first or Sample(at, tuple(each for each in seen if isinstance(each, ServerAnswers)))
+        first = first or Sample.of(at, seen)
         with request.control.telling("servers", "taking the next sample", request.interval):
             over = await request.control.pause(request.interval)
         if over:

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.console.progress import with_progress_display
+from symphony_doctor.console.progress import checking_notice, with_progress_display
+from symphony_doctor.engine.lasting import refutes, run_lasting, suspects, unconfirmed, with_passed
+from symphony_doctor.engine.mute import has_mute
+from symphony_doctor.engine.run import Outcome
+from symphony_doctor.model import timing
+from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, with_earlier
+from symphony_doctor.polling import now
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import (
@@ -19,53 +26,103 @@ from symphony_doctor.sources.observation import (
     LoadBalancerFile,
     NodeFiles,
     Sample,
-    ServerAnswers,
     Snapshot,
     WalkedPaths,
 )
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.gather import gather
+from symphony_doctor.workflows.gather import cluster_of, gather, until_stopped
 
-_KEEPS_UP: Final = 2.0
-"""Seconds within which a replica that is in sync stores what its leader has."""
-
-_CHANGING_FILES: Final = frozenset({Kind.ACCOUNT_FILES, Kind.STREAM_DIRECTORIES, Kind.STORE, Kind.LOG})
-"""The files that a running server writes."""
+_FROM_FILES: Final = frozenset({
+    Kind.ACCOUNT_FILES, Kind.ACCOUNTS, Kind.STREAM_DIRECTORIES, Kind.STREAMS, Kind.STORE, Kind.LOG, Kind.MEMORY_USE,
+    Kind.CPU_THROTTLING, Kind.DISK_WAITS, Kind.POD, Kind.INSTANCE, Kind.STORED_COPIES, Kind.CLIENT_PATHS,
+})  # fmt: skip
+"""The evidence in ``_FILES`` that changes while a server runs."""
 
 _FILES: Final = (NodeFiles, GivenLog, LoadBalancerFile, WalkedPaths, BackupDirectory)
 
 
-async def second_sample(
-    request: Request,
-    *,
-    known: Secrets,
-    hosts: NodeHosts | None,
-    first: Snapshot,
-    needs: Collection[Kind],
-    taken_at: float,
-) -> Snapshot:
-    """Query the servers again, a moment after ``taken_at`` (monotonic seconds).
+class Judged(Struct, frozen=True):
+    """The outcomes of the checks on a sample. ``later`` is the second sample, if one was taken."""
 
-    Stores, account files and logs are read again only if they are among the ``needs``. Otherwise they are those of
-    the ``first`` sample.
-    """
-    pause = max(0.0, taken_at + _KEEPS_UP - time.monotonic())
-    async with with_progress_display(request, known.redact) as shown:
-        with shown.control.telling("servers", "taking a second sample", pause):
-            if await shown.control.pause(pause):
-                return first
-    answers = tuple(each for each in first.observations if isinstance(each, ServerAnswers))
-    request = replace(request, earlier=Sample(first.observed_at, answers))
-    if not request.network or not _CHANGING_FILES.isdisjoint(needs):
-        return await gather(request, known, hosts)
-    servers = replace(request, read_data=False, read_logs=False, logs=(), load_balancers=(), walks_paths=False)
-    second = await gather(servers, known, hosts)
-    kept = (each for each in first.observations if isinstance(each, _FILES))
-    fresh = (each for each in second.observations if not isinstance(each, _FILES))
-    return replace(second, observations=(*kept, *fresh))
+    outcomes: tuple[Outcome, ...]
+    cluster: Cluster
+    later: Cluster | None = None
+    is_interrupted: bool = False
+
+
+class Sampler(Struct, frozen=True):
+    """Runs checks on as many samples as their findings need: see ``engine.lasting``."""
+
+    request: Request
+    checks: tuple[Check, ...]
+    known: Secrets
+    hosts: NodeHosts | None
+    stoppable: bool
+
+    async def judge(self, codes: Collection[str]) -> Judged:
+        """Run all checks, and confirm the findings of those with the ``codes``."""
+        request, began = self.request, now()
+        seen, stopped = await until_stopped(self._gather, request, stoppable=self.stoppable)
+        taken_at, cluster = now(), cluster_of(seen)
+        first = Judged(self._run(self.checks, cluster), cluster, is_interrupted=stopped)
+        # what hangs has lasted for the whole timeout, and would take as long again
+        is_slow = taken_at - began >= request.seconds and not request.is_gentle
+        found = suspects(first.outcomes) if codes and request.network and not is_slow else []
+        found = [each for each in found if each.code in codes and not has_mute(each, request.judging.mutes)]
+        comparing = unconfirmed(first.outcomes) if seen.earlier is None else ()
+        if stopped or not request.is_live or not (found or comparing):
+            return first
+
+        suspected = {each.code for each in found}
+        repeating = [each for each in self.checks if each.code in suspected]
+        needs = {kind for each in (*comparing, *repeating) for kind in each.needs}
+        if await self._pause(taken_at):
+            return replace(first, is_interrupted=True)
+        seen, stopped = await until_stopped(partial(self._again, seen, needs), request, stoppable=self.stoppable)
+        if stopped:
+            return replace(first, is_interrupted=True)
+        taken_at, second = now(), replace(cluster_of(seen), earlier=cluster.earlier)
+        if not refutes(self._run(repeating, second), first.outcomes, found):
+            later = with_earlier(second, cluster)
+            compared = {each.check.code: each for each in self._run(comparing, later)}
+            return Judged(tuple(compared.get(each.check.code, each) for each in first.outcomes), cluster, later)
+
+        # the related findings, the gaps and the overview of the first sample are outdated too
+        if await self._pause(taken_at) or (third := await self.judge(())).is_interrupted:
+            return replace(first, is_interrupted=True)
+        return replace(third, outcomes=tuple(with_passed(third.outcomes, first.outcomes, found, third.cluster)))
+
+    def _run(self, checks: Iterable[Check], cluster: Cluster) -> tuple[Outcome, ...]:
+        with checking_notice(cluster):
+            return run_lasting(checks, cluster, parameters=self.request.judging.parameters)
+
+    async def _gather(self, request: Request) -> Snapshot:
+        return await gather(request, self.known, self.hosts)
+
+    async def _pause(self, taken_at: float) -> bool:
+        """Wait until the next sample is due, and tell whether Ctrl-C was pressed."""
+        seconds = max(0.0, taken_at + timing.SAMPLE_PAUSE - now())
+
+        async def wait(request: Request) -> None:
+            async with with_progress_display(request, self.known.redact) as shown:
+                with shown.control.telling("servers", "taking the next sample", seconds):
+                    await shown.control.pause(seconds)
+
+        return (await until_stopped(wait, self.request, stoppable=self.stoppable))[1]
+
+    async def _again(self, first: Snapshot, needs: Collection[Kind], request: Request) -> Snapshot:
+        """Query the servers again. The files are those of the ``first`` sample, unless they are among the ``needs``."""
+        request = replace(request, samples=1, earlier=Sample.of(first.observed_at, first.observations))
+        if not request.network or not _FROM_FILES.isdisjoint(needs):
+            return await self._gather(request)
+        servers = replace(request, read_data=False, read_logs=False, logs=(), load_balancers=(), walks_paths=False)
+        second = await self._gather(servers)
+        kept = (each for each in first.observations if isinstance(each, _FILES))
+        fresh = (each for each in second.observations if not isinstance(each, _FILES))
+        return replace(second, observations=(*kept, *fresh))
 
 
 async def sampled_again(first: Cluster, observe: Callable[[], Awaitable[Cluster]]) -> Cluster:
     """Return the cluster as it is a moment later, with ``first`` as its earlier sample."""
-    await asyncio.sleep(_KEEPS_UP)
+    await asyncio.sleep(timing.SAMPLE_PAUSE)
     return with_earlier(await observe(), first)

@@ -8,9 +8,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Because, Cluster, Finding, Gap, Kind, Same, Seen, Severity, Subject, check, known
 from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.engine.lasting import LIVE, is_confirmed
 from symphony_doctor.model.cluster import ONE_SAMPLE, with_earlier
 from symphony_doctor.model.report import Status
-from symphony_doctor.testing import changed, healthy, without
+from symphony_doctor.testing import changed, healthy, installed_checks, without
 
 
 @check("XY001", name="no-routes", severity=Severity.ERROR, needs=(Kind.ROUTES,), must_last=True)
@@ -62,3 +63,11 @@ def test_one_sample_without_a_finding_is_healthy() -> None:
 def test_a_sample_that_lacks_the_evidence_does_not_refute_a_finding() -> None:
     report = diagnose([no_routes], with_earlier(sample("node2"), without(sample(), Kind.ROUTES, ["node2"])))
     assert (report.findings, report.is_healthy) == ((), False)
+
+
+def test_each_built_in_check_of_live_state_is_confirmed_or_has_a_reason() -> None:
+    live = {each.code for each in installed_checks() if LIVE.intersection(each.needs)}
+    confirmed = {each.code for each in installed_checks() if is_confirmed(each)}
+    exempt = {each.code for each in installed_checks() if len(each.why_one_sample.split()) > 3}
+    assert confirmed >= {"QU001", "JS003", "JS004", "RT006", "AC001", "UI001"}
+    assert (confirmed | exempt, confirmed & exempt) == (live, set())

@@ -175,7 +175,7 @@ def test_a_stalled_replica_gets_a_new_leader_once(monkeypatch: pytest.MonkeyPatc
 
 
 def test_the_gate_asks_again_if_a_server_fails_to_respond_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("symphony_doctor.workflows.second_sample._KEEPS_UP", 0.0)
+    monkeypatch.setattr("symphony_doctor.model.timing.SAMPLE_PAUSE", 0.0)
     samples = [healthy(), changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS)), healthy()]
     assert left(samples[1], "node2", Consent()) == {Ground.UNKNOWN}
     report = diagnose((), healthy())

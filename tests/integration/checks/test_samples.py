@@ -162,3 +162,32 @@ def test_js012_fault_leaders_move(lab: Lab) -> None:
     assert "JSZ, meta_cluster" in {each.where for each in finding.evidence}
     assert {each.actual for each in finding.evidence} == {f"led by {name}"}
     assert finding.severity is None or finding.severity is Severity.INFO
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_node_that_is_down_is_an_error_only_if_it_stays_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, returns: bool
+) -> None:
+    samples = count()
+
+    async def scenario() -> Report:
+        async with Lab.running(tmp_path / "lab") as own:
+
+            async def gather_then_start(*arguments: Any) -> Snapshot:
+                seen = await gather(*arguments)
+                if next(samples) == 0 and returns:
+                    await own.start_node("node3")
+                    await own.wait_healthy()
+                return seen
+
+            await own.break_("dead-node", "node3")
+            monkeypatch.setattr("symphony_doctor.workflows.second_sample.gather", gather_then_start)
+            request = Request(tuple(NodeDirectory(node.directory) for node in own.nodes), seconds=60)
+            return (await diagnose_with_snapshot(request, installed_checks(), new_secrets(), confirms=True))[0]
+
+    report = asyncio.run(scenario())
+    found = [
+        (each.code, each.severity) for each in report.roots if each.code == "QU002" or each.severity > Severity.INFO
+    ]
+    assert found == [("QU002", Severity.INFO if returns else Severity.ERROR)]
+    assert next(samples) >= (3 if returns else 2)
