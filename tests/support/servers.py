@@ -14,6 +14,9 @@ import pytest
 from symphony_doctor.lab.server import find_server
 
 OLDEST, MIDDLE, NEWEST = "2.10.26", "2.12.8", "newest"
+BETWEEN = ("2.11.11", "2.14.6")
+"""The other release series. Only the tests that write a server's files use them."""
+
 _PATIENCE = 180
 _PIP = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps")
 

@@ -100,7 +100,7 @@ def _config(one: Site) -> bytes:
     return (one.root / "node1" / "nats.config").read_bytes()
 
 
-@variants.every_server_and_newest_in_ci
+@variants.with_each_series(variants.every_server_and_newest_in_ci)
 def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
@@ -112,7 +112,7 @@ def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) ->
     asyncio.run(scenario())
 
 
-@variants.every_server
+@variants.with_each_series(variants.every_server)
 def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:

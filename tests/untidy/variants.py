@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.servers import MIDDLE, NEWEST, OLDEST
+from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST
 from tests.untidy import audit, data
 from tests.untidy.site import Site
 
@@ -17,6 +17,12 @@ every_server = pytest.mark.parametrize(("version", "encrypted"), [pytest.param(N
 every_server_and_newest_in_ci = pytest.mark.parametrize(
     ("version", "encrypted"), [pytest.param(NEWEST, False, id=NEWEST, marks=pytest.mark.extended), *_OTHERS]
 )
+
+
+def with_each_series(mark: pytest.MarkDecorator) -> pytest.MarkDecorator:
+    """Add the remaining release series to the servers of a test."""
+    names, servers = mark.args
+    return pytest.mark.parametrize(names, [*servers, *(pytest.param(each, False, id=each) for each in BETWEEN)])
 
 
 async def single_replicas(site: Site) -> set[data.Name]:

@@ -16,6 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.action import PROCEDURE, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy, Risk
@@ -39,12 +40,18 @@ from symphony_doctor.model.steps import (
 from symphony_doctor.remedies.actions.config import edited
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.refusal import danger_words
+from symphony_doctor.safety.server_files import ONLY_TESTED, untested, versions_in
 from symphony_doctor.steps.render import tar_members
 
 _Executable: TypeAlias = (
     Stop | Start | Restart | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait | Pause
 )
 _EDITS: Final = frozenset({"set", "add", "remove"})
+_IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:streams|_js_))(?:/|$)")
+_NO_VERSION: Final = (
+    f"no server responds, so the NATS version is unknown. {ONLY_TESTED}. If the log shows one of these, run the "
+    "printed commands by hand"
+)
 
 
 class Replaced(Struct, frozen=True):
@@ -110,6 +117,10 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     unknown = [name for name in (*nodes, *(each.node for each in every)) if name and cluster.node(name) is None]
     if unknown:
         return Refusal(f"{unknown[0]} is not a node of the cluster")
+    if any(map(_changes_part_of_store, every)):
+        versions = versions_in(cluster)
+        if reason := untested(versions) if versions else _NO_VERSION:
+            return Refusal(reason)
     running = [node.name for node in cluster.nodes if node.is_up]
     lost = Holdings(cluster).lost_in_turn((each.operation, each.node) for each in every if each.operation and each.node)
     risk = Risk.DESTRUCTIVE if any(isinstance(each, OnlyCopy) for each in lost) else Risk(parameters["risk"])
@@ -132,6 +143,13 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
             confirm=nodes[0] if risk is Risk.DESTRUCTIVE else "",
         ),
     )
+
+
+def _changes_part_of_store(step: _Executable) -> bool:
+    """Tell whether a step relies on the layout of a store. To move or copy a whole store does not."""
+    if isinstance(step, CopyFiles):
+        return any(_IN_STORE.search(f"{_marked(step.target)}/{each}") for each in step.members or ("",))
+    return isinstance(step, Move) and any(_IN_STORE.search(_marked(each)) for each in (step.path, step.target))
 
 
 def _marked(path: str | Aside, mark: str = "STEP") -> str:

@@ -1,0 +1,32 @@
+"""The server versions whose stores the doctor may change. The layout of a store is not a public interface."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.words import join_names
+
+TESTED: Final = ("2.10", "2.11", "2.12", "2.14", "2.15")
+"""The release series of nats-server on which the live tests join nodes and undo that. NATS skipped 2.13."""
+
+ONLY_TESTED: Final = f"The doctor changes a server's files only for NATS {join_names(TESTED)}"
+
+
+def versions_in(cluster: Cluster) -> dict[str, str]:
+    """Return the known versions by node. Only a running server reports its version."""
+    return {node.name: node.version.value for node in cluster.nodes if isinstance(node.version, Seen)}
+
+
+def untested(versions: Mapping[str, str]) -> str:
+    """Return the refusal for the first node that does not run a tested release, or an empty string."""
+    for node, version in versions.items():
+        series, _, patch = version.rpartition(".")
+        if series not in TESTED or not patch.isdigit():
+            return (
+                f"{node} runs NATS {version or 'of an unknown version'}, which is not tested. {ONLY_TESTED}. "
+                "Use one of these, or a newer symphony-doctor"
+            )
+    return ""
