@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeAlias
 
 from symphony_doctor.formats.nats import highway_hash, s2
-from symphony_doctor.formats.nats.crc32c import crc32c
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.stored_copy import LARGEST_BLOCK, BlockDamage, DamageKind
 
@@ -203,7 +202,6 @@ def _uncompressed(content: bytes) -> bytes:
             raise s2.S2Error("a chunk is not valid")
         parts.append(body if kind else s2.decode(body, left))
         left -= len(parts[-1])
-        crc = crc32c(parts[-1])
-        if stored != _LENGTH.pack(((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF):
+        if stored != s2.checksum(parts[-1]):
             raise s2.S2Error("a chunk has a wrong checksum")
     return b"".join((*parts, content[end:]))

@@ -35,13 +35,25 @@ def decode(data: bytes, limit: int) -> bytes:
 
 def encode(data: bytes) -> bytes:
     """Return a block that holds ``data`` as one literal, without compression."""
-    size, head = len(data), bytearray()
-    while size >= _MORE:
-        head.append(size % _MORE | _MORE)
-        size //= _MORE
-    head.append(size)
     # the longest form of a literal has its length in four bytes
-    return bytes(head) + (b"\xfc" + (len(data) - 1).to_bytes(4, "little") + data if data else b"")
+    return varint(len(data)) + (b"\xfc" + (len(data) - 1).to_bytes(4, "little") + data if data else b"")
+
+
+def varint(value: int) -> bytes:
+    """Return an unsigned number with seven bits in each byte, as Go's ``binary.PutUvarint`` does."""
+    encoded = bytearray()
+    while value >= _MORE:
+        encoded.append(value % _MORE | _MORE)
+        value //= _MORE
+    return bytes((*encoded, value))
+
+
+def checksum(data: bytes) -> bytes:
+    """Return the checksum of a chunk with this uncompressed data: its masked CRC-32C."""
+    from fastcrc import crc32  # noqa: PLC0415 - a diagnosis does not need it
+
+    crc = crc32.iscsi(data)
+    return (((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF).to_bytes(_CHECKSUM, "little")
 
 
 def decode_stream(data: bytes, limit: int) -> bytes:

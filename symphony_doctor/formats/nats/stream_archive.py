@@ -12,8 +12,7 @@ from typing import BinaryIO, Final
 
 from msgspec import Struct
 
-from symphony_doctor.formats.nats.crc32c import crc32c
-from symphony_doctor.formats.nats.s2 import S2Error, decode_stream
+from symphony_doctor.formats.nats.s2 import S2Error, checksum, decode_stream, varint
 
 META: Final = "backup.json"
 TAR: Final = "stream.tar.s2"
@@ -47,15 +46,7 @@ class Entry(Struct, frozen=True):
     def encode(self) -> bytes:
         """Return the entry as it is in an archive."""
         numbers = len(self.name), max(0, self.time) << 1, self.sequence, len(self.headers), len(self.data)
-        return b"".join((*map(_varint, numbers), self.name, self.headers, self.data))
-
-
-def _varint(value: int) -> bytes:
-    encoded = bytearray()
-    while value >= _MORE:
-        encoded.append(value % _MORE | _MORE)
-        value //= _MORE
-    return bytes((*encoded, value))
+        return b"".join((*map(varint, numbers), self.name, self.headers, self.data))
 
 
 def name_of(start: bytes) -> str:
@@ -68,9 +59,7 @@ def chunks_of(data: bytes) -> bytes:
     chunks = []
     for at in range(0, len(data), _CHUNK):
         part = data[at : at + _CHUNK]
-        crc = crc32c(part)
-        masked = ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
-        chunks += [bytes((_PLAIN,)), (len(part) + 4).to_bytes(3, "little"), masked.to_bytes(4, "little"), part]
+        chunks += [bytes((_PLAIN,)), (len(part) + 4).to_bytes(3, "little"), checksum(part), part]
     return b"".join(chunks)
 
 

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.formats.nats import block_index
-from symphony_doctor.formats.nats.crc32c import crc32c
+from symphony_doctor.formats.nats import block_index, s2
 from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums
 from symphony_doctor.model.stored_copy import DamageKind
 from tests.measure.damage.stores import flipped
@@ -88,7 +87,8 @@ def test_both_ways_compute_the_same_checksums() -> None:
     [(b"", 0), (bytes(32), 0x8A9136AA), (b"\xff" * 32, 0x62A8AB43), (bytes(range(32)), 0x46DD794E)],
 )
 def test_crc32c_of_rfc_3720(data: bytes, expected: int) -> None:
-    assert crc32c(data) == expected
+    rotated = (int.from_bytes(s2.checksum(data), "little") - 0xA282EAD8) % 2**32
+    assert (rotated << 15 | rotated >> 17) % 2**32 == expected
 
 
 @pytest.mark.parametrize("path", sorted((SOUND / "block-index").iterdir()), ids=lambda path: path.name)
