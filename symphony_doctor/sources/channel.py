@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
-import hashlib
-import os
 import socket
 import ssl
 from collections.abc import AsyncIterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -24,23 +21,22 @@ from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.info import MOST, PATIENCE, Info
 from symphony_doctor.sources.nats.tls import presented_chain
 
-_ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+if TYPE_CHECKING:
+    from wsproto.frame_protocol import FrameProtocol
+
 _SWITCHING: Final = 101
+_NORMAL_CLOSURE: Final = 1000
 _GATEWAY_ERRORS: Final = frozenset({502, 503, 504})
-_CLOSE, _PING, _PONG, _BINARY, _FINAL = 0x8, 0x9, 0xA, 0x2, 0x80
-_TWO_BYTES, _EIGHT_BYTES = 126, 127
 _WANTS_CERTIFICATE: Final = frozenset(
     {"TLSV13_ALERT_CERTIFICATE_REQUIRED", "SSLV3_ALERT_BAD_CERTIFICATE", "TLSV1_ALERT_UNKNOWN_CA"}
 )
 _MOST_WORDS: Final = 200
-_MOST_FRAME: Final = 1024 * 1024
 
 
 class ClientInfo(Info, frozen=True):
     """INFO with the fields that only a client needs."""
 
     nonce: str = ""
-    ws_connect_urls: tuple[str, ...] | None = None
 
 
 class PathError(Exception):
@@ -79,9 +75,8 @@ class Channel:
         self._origin = endpoint.origin if origin == "" else origin
         self._address = address or endpoint.host
         self._writer: asyncio.StreamWriter | None = None
-        self._is_framed = False
+        self._frames: FrameProtocol | None = None
         self._buffer = bytearray()
-        self._frames = bytearray()
 
     async def open(self, deadline: Deadline, connect_within: float | None = None) -> None:
         """Go as far as a client without credentials: to the HTTP response, or to the NATS greeting.
@@ -136,13 +131,13 @@ class Channel:
 
     async def write(self, data: bytes) -> None:
         """Send bytes of the NATS protocol."""
-        await self._send(_frame(_BINARY, data) if self._is_framed else data)
+        await self._send(data if self._frames is None else self._frames.send_data(data))
 
     def close(self) -> None:
         """End the connection. A server records the end of a WebSocket without a close frame as an error."""
         if self._writer is not None:
-            if self._is_framed and not self._writer.is_closing():
-                self._writer.write(_frame(_CLOSE, (1000).to_bytes(2)))
+            if self._frames is not None and not self._writer.is_closing():
+                self._writer.write(self._frames.close(_NORMAL_CLOSURE))
             self._writer.transport.abort()
             self._writer = None
 
@@ -258,7 +253,9 @@ class Channel:
         return self.response
 
     async def _upgrade(self) -> None:
-        key = base64.b64encode(os.urandom(16))
+        from wsproto import frame_protocol, utilities  # noqa: PLC0415 - only for a WebSocket port that is open
+
+        key = utilities.generate_nonce()
         response = await self._request(
             {
                 **({"Origin": self._origin} if self._origin else {}),
@@ -271,10 +268,11 @@ class Channel:
         self.stage = Stage.UPGRADE
         if response.status != _SWITCHING:
             raise _UnexpectedError(f"HTTP {response.status}")
-        accept = base64.b64encode(hashlib.sha1(key + _ACCEPT_SUFFIX, usedforsecurity=False).digest()).decode()
-        if response.headers.get("sec-websocket-accept") != accept:
+        if response.headers.get("sec-websocket-accept") != utilities.generate_accept_token(key).decode():
             raise _UnexpectedError("HTTP 101 without a valid Sec-WebSocket-Accept header")
-        self._frames, self._buffer, self._is_framed = self._buffer, bytearray(), True
+        self._frames = frame_protocol.FrameProtocol(client=True, extensions=[])
+        self._frames.receive_bytes(bytes(self._buffer))
+        self._buffer.clear()
 
     async def _greet(self) -> ClientInfo:
         self.stage = Stage.GREETING
@@ -286,34 +284,27 @@ class Channel:
         raise _UnexpectedError("an HTTP response" if line.startswith(b"HTTP/") else "no valid INFO line")
 
     async def _receive(self) -> bytes:
-        if not self._is_framed:
+        if self._frames is None:
             return await self._reader.read(MOST)
-        with contextlib.suppress(_ClosedError):
-            while True:
-                first, size = await self._take(2)
-                if size in {_TWO_BYTES, _EIGHT_BYTES}:
-                    size = int.from_bytes(await self._take(2 if size == _TWO_BYTES else 8))
-                if size > _MOST_FRAME:
-                    raise _UnexpectedError("a WebSocket frame that is too large")
-                data, kind = await self._take(size), first & 0xF
-                if kind == _CLOSE:
-                    break
-                if kind == _PING:
-                    await self._send(_frame(_PONG, data))
-                elif data and kind != _PONG:
-                    return data
-        return b""
+        from wsproto.frame_protocol import Opcode, ParseFailed  # noqa: PLC0415 - as in _upgrade
 
-    async def _take(self, size: int) -> bytes:
-        while len(self._frames) < size:
+        while True:
+            try:
+                for frame in self._frames.received_frames():
+                    if isinstance(frame.payload, tuple):  # the code and the reason of a close frame
+                        return b""
+                    data = frame.payload.encode() if isinstance(frame.payload, str) else bytes(frame.payload)
+                    if frame.opcode is Opcode.PING:
+                        await self._send(self._frames.pong(data))
+                    elif data and frame.opcode is not Opcode.PONG:
+                        return data
+            except ParseFailed:
+                raise _UnexpectedError("a WebSocket frame that is too large or not valid") from None
             if not (data := await self._reader.read(MOST)):
-                raise _ClosedError
-            self._frames += data
-        found = bytes(self._frames[:size])
-        del self._frames[:size]
-        return found
+                return b""
+            self._frames.receive_bytes(data)
 
-    async def _send(self, data: bytes) -> None:
+    async def _send(self, data: bytes | bytearray) -> None:
         if self._writer is None:
             raise _ClosedError
         self._writer.write(data)
@@ -334,15 +325,6 @@ def describe_tls_error(error: ssl.SSLError) -> str:
 def wants_certificate(error: BaseException | None) -> bool:
     """Tell whether the other side has ended TLS for lack of a client certificate that it accepts."""
     return isinstance(error, ssl.SSLError) and error.reason in _WANTS_CERTIFICATE
-
-
-def _frame(kind: int, data: bytes) -> bytes:
-    """Return a final WebSocket frame. Those of a client are masked."""
-    size, mask = len(data), os.urandom(4)
-    width = 0 if size < _TWO_BYTES else 2 if size < 1 << 16 else 8
-    head = bytes((_FINAL | kind, _FINAL | {0: size, 2: _TWO_BYTES, 8: _EIGHT_BYTES}[width]))
-    masked = int.from_bytes(data) ^ int.from_bytes((mask * (size // 4 + 1))[:size])
-    return head + (size.to_bytes(width) if width else b"") + mask + masked.to_bytes(size)
 
 
 def _words(raw: bytes) -> str:
