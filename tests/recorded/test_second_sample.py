@@ -106,7 +106,9 @@ def test_watching_confirms_by_its_last_round(names: tuple[str, ...]) -> None:
 
 
 def test_a_muted_finding_takes_one_sample() -> None:
-    mute = Mute(code="QU002", object="*", account=None, until=date.max, reason="known", severity=Severity.CRITICAL)
+    mute = Mute(
+        code="QU002", object="*", account=None, where="", until=date.max, reason="known", severity=Severity.CRITICAL
+    )
     assert diagnose(DOWN, request=replace(REQUEST, judging=Judging(mutes=(mute,))))[0].muted
 
 
