@@ -22,6 +22,7 @@ class poll:  # noqa: N801 - used like a function, as `range` is
         self.every = every
         self.count = 0
         """the number of this attempt, from 1"""
+        self._continues = False
         self._start = now()
         self._end = self._start + seconds
 
@@ -32,8 +33,9 @@ class poll:  # noqa: N801 - used like a function, as `range` is
 
     @property
     def is_over(self) -> bool:
-        """Tell whether the time is up, so that no attempt follows."""
-        return now() >= self._end
+        """Tell whether the time is up, so that no attempt follows. After a no, another one is certain."""
+        self._continues = now() < self._end
+        return not self._continues
 
     def extend(self, seconds: float) -> None:
         """Go on for at least ``seconds`` from now."""
@@ -46,8 +48,8 @@ class poll:  # noqa: N801 - used like a function, as `range` is
     async def __anext__(self) -> poll:
         """Pause, except before the first attempt."""
         if self.count:
-            if self.is_over:
+            if not self._continues and self.is_over:
                 raise StopAsyncIteration
             await asyncio.sleep(min(self.every, self._end - now()))
-        self.count += 1
+        self.count, self._continues = self.count + 1, False
         return self

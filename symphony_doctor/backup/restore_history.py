@@ -58,18 +58,16 @@ class History(Struct, frozen=True):
 class Recorder:
     """Writer of the entries of one call."""
 
-    def __init__(self, journal: Journal, backup: str, cluster: str) -> None:
+    def __init__(self, journal: Journal, backup: str) -> None:
         self.journal = journal
         self.plan = secrets.token_hex(3)
         self._backup = backup
-        self._cluster = cluster
         self._numbers: dict[tuple[str, str], int] = {}
 
     def entry(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> Entry:
         """Return an entry. Those with the same action and title belong to one step."""
         step = f"{self.plan}-{self._numbers.setdefault((action, title), len(self._numbers) + 1)}"
-        parameters = {"backup": self._backup, **values}
-        return Entry(journals.now(), step, phase, action, title, "", "", parameters, words=words, cluster=self._cluster)
+        return self.journal.step(step, action, title, backup=self._backup, **values).entry(phase, words)
 
     def write(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> None:
         """Append one entry. Raises ``JournalError``."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import select
 import sys
 from collections.abc import Callable, Iterable
@@ -25,7 +24,7 @@ _OFTEN: Final = 0.1
 class Dialogue(Struct, frozen=True):
     """Output without the ``known`` secrets, and confirmations by a person or by ``--yes``.
 
-    With ``is_json``, all text goes to ``err``, and one document to ``out``.
+    With ``is_json``, all text goes to ``err``, because standard output gets a document.
     """
 
     known: Secrets
@@ -48,11 +47,6 @@ class Dialogue(Struct, frozen=True):
     def warn(self, text: str) -> None:
         """Print one line of progress, or a warning."""
         self.err(self._clean(one_line(text)))
-
-    def finish(self, document: object) -> None:
-        """Print the JSON document, if one was asked for."""
-        if self.is_json:
-            self.out(self.known.clean(json.dumps(document, indent=2))[0])
 
     @property
     def can_ask(self) -> bool:

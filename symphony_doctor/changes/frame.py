@@ -10,6 +10,7 @@ import copy
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Final, Protocol
 
 from symphony_doctor.changes import services
@@ -23,7 +24,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model import timing
-from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, with_earlier
 from symphony_doctor.model.command import Operation
@@ -56,7 +57,7 @@ class Outdated(DoctorError):  # noqa: N818 - named by what it is
         super().__init__(f"The cluster changed since the plan: {difference}. Run the same command again for a new plan")
 
 
-class GateRefused(DoctorError):  # noqa: N818 - named by what it is
+class GateRefused(DoctorError, RepairFailed):  # noqa: N818 - named by what it is
     """The gate objects, so the nodes were not touched."""
 
     exit_code = 1
@@ -72,7 +73,7 @@ class Observer(Protocol):
     async def observe(self, request: Request) -> Cluster:
         """Return the present state."""
 
-    async def diagnose(self, request: Request, checks: Sequence[Check]) -> Diagnosis:
+    async def diagnose(self, request: Request, checks: Sequence[Check], wait: float) -> Diagnosis:
         """Return the present state with the findings of some checks."""
 
 
@@ -133,9 +134,10 @@ class Frame:
         """Read the cluster again, without checks."""
         return self.remember(await self._observer.observe(self.request))
 
-    async def diagnose(self, checks: Sequence[Check] | None = None) -> Diagnosis:
-        """Read the cluster again, and run some checks, by default all."""
-        self.report, cluster = await self._observer.diagnose(self.request, self.checks if checks is None else checks)
+    async def diagnose(self, checks: Sequence[Check] | None = None, wait: float = 0.0) -> Diagnosis:
+        """Read the cluster again, and run some checks, by default all. ``wait`` is the option of `run`."""
+        checks = self.checks if checks is None else checks
+        self.report, cluster = await self._observer.diagnose(self.request, checks, wait)
         return self.report, self.remember(cluster)
 
     async def wait_for(
@@ -162,24 +164,26 @@ class Frame:
 
     @asynccontextmanager
     async def change(
-        self, question: str = APPLY, *, nodes: Collection[NodeShell] | None = None
+        self, question: str = APPLY, *, nodes: Collection[NodeShell | Path] | None = None, is_exclusive: bool = True
     ) -> AsyncIterator[Change]:
         """Confirm the plan that was made from ``cluster``, lock, and diagnose again. One block may be inside another.
 
         The ``question`` is empty if the command has its confirmation already. ``nodes`` must be locked, by default
-        those that are up; all others are locked if they can be. Raises ``Declined``, ``LockedError`` or ``Outdated``.
+        those that are up; all others are locked if they can be. A change that is not exclusive locks only the journal.
+        Raises ``Declined``, ``LockedError`` or ``Outdated``.
         """
         if question and not self.dialogue.agrees(question):
             raise Declined("Nothing was changed")
         planned, shells = self.cluster, self.shells
-        reachable = [node for node in planned.nodes if node.name in shells]
+        reachable = [node for node in planned.nodes if is_exclusive and node.name in shells]
         required = [shells[node.name] for node in reachable if node.is_up] if nodes is None else nodes
         # the host of any other node may be gone
         others = [shells[node.name] for node in reachable if node.is_up or isinstance(node.nats_config, Seen)]
         async with self.locks.held(required, others):
             if planned.nodes:
                 await self._require_nodes_of(planned)
-                await self.remove_left_keys()
+                if await self.remove_left_keys():
+                    await self._refresh()
             self.locks.has_changed = True
             yield Change(self)
 
@@ -199,16 +203,16 @@ class Frame:
     async def _refresh(self) -> None:
         await (self.diagnose() if self.checks else self.observe())
 
-    async def remove_left_keys(self) -> None:
-        """Remove the temporary signing keys that an interrupted command has left in accounts, except in a dry run."""
+    async def remove_left_keys(self) -> bool:
+        """Remove the temporary signing keys of interrupted commands, except in a dry run. Return false if none."""
         if self.options.dry_run or not (keys := self.keys).left(self.cluster):
-            return
+            return False
         async with self.locks.held():
             try:
                 await keys.remove_left(self.cluster, endpoints_of(self.cluster, keys.repair_access))
             except RepairRefused as error:
                 self.dialogue.warn(f"temporary signing keys of an interrupted repair were not removed: {error}")
-        await self._refresh()
+        return True
 
 
 class Change:

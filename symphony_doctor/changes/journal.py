@@ -185,7 +185,7 @@ class StepRecord(Struct, frozen=True):
 
     def entry(self, phase: str, words: str = "", before: Mapping[str, Any] | None = None) -> Entry:
         """Return the entry of a phase."""
-        cluster = self.journal.cluster
+        cluster = self.journal.cluster or self.template.cluster
         return replace(self.template, at=now(), phase=str(phase), words=words, before=before or {}, cluster=cluster)
 
     def write(self, phase: str, words: str = "", before: Mapping[str, Any] | None = None) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -12,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Entry, Journal, last_of_each
+from symphony_doctor.changes.journal import Journal, StepRecord, last_of_each
 from symphony_doctor.model.action import Step
 from symphony_doctor.safety.ledger import Record
 
@@ -33,18 +32,18 @@ class Progress(Struct, frozen=True):
 
 
 class RemovalJournal:
-    """The entries for the removal of one node. ``identity`` distinguishes clusters, and ``title`` names this one.
+    """The entries for the removal of one node. ``identity`` distinguishes clusters.
 
     Only the edits of files have an entry ``began``, so `fix undo` offers no other step.
     """
 
-    def __init__(self, journal: Journal, node: str, identity: str, title: str) -> None:
-        self._journal, self._node, self._title = journal, node, title
-        self._parameters = {"node": node, "identity": identity}
+    def __init__(self, journal: Journal, node: str, identity: str) -> None:
+        self._journal, parameters = journal, {"node": node, "identity": identity}
         own = (each for each in last_of_each(journal.entries()).values() if each.action == ACTION)
-        last = next((e for e in own if e.parameters == self._parameters and e.phase == journals.PLANNED), None)
+        last = next((e for e in own if e.parameters == parameters and e.phase == journals.PLANNED), None)
         self.is_continued = last is not None
-        self._step = last.step if last is not None else f"remove-{secrets.token_hex(3)}"
+        step = last.step if last is not None else f"remove-{secrets.token_hex(3)}"
+        self._record = journal.step(step, ACTION, f"Remove {node} from the cluster", node, **parameters)
         self._plan, self._count = secrets.token_hex(3), 0
         try:
             self.progress = msgspec.convert(last.before if last is not None else {}, Progress)
@@ -54,11 +53,11 @@ class RemovalJournal:
     def update(self, words: str, **changes: object) -> None:
         """Write a new state, with a sentence for `fix log`."""
         self.progress = replace(self.progress, **changes)
-        self._write(journals.PLANNED, words, msgspec.to_builtins(self.progress))
+        self._record.write(journals.PLANNED, words, msgspec.to_builtins(self.progress))
 
     def finish(self, words: str) -> None:
         """End the removal, so that a later call begins with new records."""
-        self._write(journals.DONE, words, {})
+        self._record.write(journals.DONE, words)
 
     def keep(self, records: tuple[Record, ...]) -> str:
         """Store records next to the journal, and return the path of their file."""
@@ -71,19 +70,7 @@ class RemovalJournal:
         except (OSError, msgspec.DecodeError):
             return ()
 
-    def next_step(self) -> str:
-        """Return the id for a further step of this call."""
+    def step(self, step: Step) -> StepRecord:
+        """Return the record for a further step of this call, which an action makes."""
         self._count += 1
-        return f"{self._plan}-{self._count}"
-
-    def note(
-        self, number: str, phase: str, step: Step, words: str = "", before: Mapping[str, object] | None = None
-    ) -> None:
-        """Write a phase of a step that an action makes."""
-        entry = Entry(journals.now(), number, phase, step.action, step.title, step.where, "", dict(step.parameters))
-        self._journal.append(replace(entry, before=before or {}, words=words, cluster=self._title))
-
-    def _write(self, phase: str, words: str, before: Mapping[str, object]) -> None:
-        title = f"Remove {self._node} from the cluster"
-        entry = Entry(journals.now(), self._step, phase, ACTION, title, self._node, "", self._parameters)
-        self._journal.append(replace(entry, before=before, words=words, cluster=self._title))
+        return self._journal.step_of_action(f"{self._plan}-{self._count}", step)

@@ -32,6 +32,11 @@ class RepairOptions(Struct, frozen=True):
     findings: frozenset[str] = frozenset()
     """the IDs of the only findings of their checks to repair"""
 
+    @property
+    def parameters(self) -> dict[str, str]:
+        """Return the parameters that every action gets."""
+        return {"lost": ",".join(self.lost)} if self.lost else {}
+
     def others(self, report: Report) -> frozenset[str]:
         """Return the IDs of the findings that ``findings`` excludes."""
         codes = {each.partition("-")[0] for each in self.findings}

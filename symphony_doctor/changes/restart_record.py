@@ -33,8 +33,6 @@ class RestartRecord(Struct, frozen=True):
     journal: Journal
     plan: str
     names: tuple[str, ...]
-    cluster: str
-    """name and nodes of the cluster, for people"""
     identity: str
     """what distinguishes the cluster from others in the same journal"""
     job: str
@@ -55,21 +53,13 @@ class RestartRecord(Struct, frozen=True):
         self.journal.append(replace(last, at=journals.now(), words=why))
 
     def _entry(self, name: str, phase: str, server: str = "") -> Entry:
-        return Entry(
-            at=journals.now(),
-            step=f"{self.plan}-{self.names.index(name) + 1}",
-            phase=str(phase),
-            action=ACTION,
-            title=f"Restart {name}",
-            where=name,
-            finding="",
-            parameters={"node": name, "identity": self.identity, "job": self.job, "server": server},
-            cluster=self.cluster,
-        )
+        parameters = {"node": name, "identity": self.identity, "job": self.job, "server": server}
+        number = f"{self.plan}-{self.names.index(name) + 1}"
+        return self.journal.step(number, ACTION, f"Restart {name}", name, **parameters).entry(phase)
 
 
 def open_record(
-    journal: Journal, names: Iterable[str], command: str, *, cluster: str, identity: str, now: float, resumes: bool
+    journal: Journal, names: Iterable[str], command: str, *, identity: str, now: float, resumes: bool
 ) -> RestartRecord:
     """Return the last restart of the cluster if it is the same job, unfinished and recent; else a new one."""
     nodes = tuple(sorted(names))
@@ -85,8 +75,8 @@ def open_record(
                 last[each.where] = each
         is_open = any(each.phase != journals.DONE for each in last.values())
         if is_open and _is_recent(entries, now):
-            return RestartRecord(journal, plans[-1], nodes, cluster, identity, job, last)
-    return RestartRecord(journal, secrets.token_hex(3), nodes, cluster, identity, job)
+            return RestartRecord(journal, plans[-1], nodes, identity, job, last)
+    return RestartRecord(journal, secrets.token_hex(3), nodes, identity, job)
 
 
 def _is_recent(entries: Sequence[Entry], now: float) -> bool:

@@ -53,16 +53,12 @@ class KeyRecord(Struct, frozen=True):
 
 
 class TemporaryKeys(Struct, frozen=True):
-    """The manager of temporary signing keys. It edits account JWTs with the operator's seed from symphony.config.
-
-    ``name`` is the cluster's name in the journal.
-    """
+    """The manager of temporary signing keys. It edits account JWTs with the operator's seed from symphony.config."""
 
     repair_access: RepairAccess
     journal: Journal
     tell: Callable[[str], None]
     seconds: float
-    name: str = ""
 
     @asynccontextmanager
     async def log_in(

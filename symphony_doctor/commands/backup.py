@@ -18,10 +18,9 @@ from symphony_doctor.cli.target_options import DEBUG_PODS, RUNNING_CLUSTER
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands import backup_restore
 from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.output import print_document, write_clean
+from symphony_doctor.console.output import print_document, write_json
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.workflows.diagnose import new_secrets
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -84,20 +83,16 @@ def save(
       symphony-doctor backup save /var/backups/symphony --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.workflows import backup_save
-    from symphony_doctor.workflows.fix import print_message
+    from symphony_doctor.workflows.frames import open_frame
 
     encryption = _encryption(recipients, passphrase_file)
     request = request_of(target)
     directory = directory or _required(request.backups)
-    wanted = backup_save.SaveRequest(request, options, directory.absolute(), encryption, keep, exclude)
-    known = new_secrets()
-
-    def tell(text: str) -> None:
-        print_message(text, known, lambda line: click.echo(line, err=is_json))
-
-    document = run_interruptible(backup_save.save(wanted, known, tell))
+    wanted = backup_save.SaveRequest(directory.absolute(), encryption, keep, exclude)
+    frame = open_frame(request, options, is_json=is_json, needs_terminal=True)
+    document = run_interruptible(backup_save.save(wanted, frame))
     if is_json:
-        write_clean(json.dumps(document, indent=2) + "\n", known)
+        write_json(document, frame.dialogue.known)
     return 0 if document["whole"] else 1
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -17,11 +17,6 @@ from symphony_doctor.cli.target_options import RUNNING_CLUSTER, SUDO
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
-
-if TYPE_CHECKING:
-    from symphony_doctor.changes.journal import Journal
-    from symphony_doctor.workflows.backup_restore import Dialogue
-
 
 PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPath())
 
@@ -64,15 +59,14 @@ def restore(
     from symphony_doctor.backup.restore_plan import Selection
     from symphony_doctor.sources.backups import open_backup
     from symphony_doctor.workflows import backup_restore as workflow
-    from symphony_doctor.workflows.fix import with_absolute_paths
+    from symphony_doctor.workflows.frames import open_frame
 
-    request = with_absolute_paths(request_of(target))
+    request = request_of(target)
     if (directory := directory or request.backups) is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
     selection = Selection(accounts, streams, options.confirmed, deleted_accounts)
-    journal, dialogue = _output(options.journal, is_json=is_json)
     backup = open_backup(directory)
-    return run_interruptible(workflow.restore(backup, selection, request, options, journal, dialogue))
+    return run_interruptible(workflow.restore(backup, selection, open_frame(request, options, is_json=is_json)))
 
 
 @click.command("restore-node")
@@ -108,7 +102,9 @@ def restore_node(
     from symphony_doctor.sources.backups import open_backup
     from symphony_doctor.sources.node.directory import NodeDirectory
     from symphony_doctor.sources.remote.host import is_remote, parse
+    from symphony_doctor.sources.request import Request
     from symphony_doctor.workflows import backup_restore as workflow
+    from symphony_doctor.workflows.frames import open_frame
 
     backup = open_backup(directory)
     try:
@@ -116,13 +112,13 @@ def restore_node(
     except ValueError as error:
         raise UsageError(f"TARGET: {error}") from None
     shell = shell_of(node, NodeDirectory(path, node, host=host), os.environ, "")
-    journal, dialogue = _output(options.journal, is_json=is_json)
+    frame = open_frame(Request(environment=os.environ), options, is_json=is_json)
     identity = backup.manifest.identity
 
     def secret() -> str:
         return _secret(key, passphrase_file, needs_key=bool(identity and identity.recipients))
 
-    return run_interruptible(workflow.restore_node(backup, secret, shell, options, journal, dialogue))
+    return run_interruptible(workflow.restore_node(backup, secret, shell, frame))
 
 
 def _secret(key: Path | None, passphrase_file: Path | None, *, needs_key: bool) -> str:
@@ -142,14 +138,3 @@ def _secret(key: Path | None, passphrase_file: Path | None, *, needs_key: bool) 
         return path.read_text(encoding="utf-8", errors="replace").rstrip("\r\n") + ("\n" if needs_key else "")
     except OSError as error:
         raise UsageError(f"{option}: cannot read {path}: {os_error_message(error)}") from None
-
-
-def _output(directory: Path | None, *, is_json: bool) -> tuple[Journal, Dialogue]:
-    from symphony_doctor.changes.journal import default_directory
-    from symphony_doctor.workflows.backup_restore import Dialogue
-    from symphony_doctor.workflows.diagnose import new_secrets
-    from symphony_doctor.workflows.fix import open_journal, print_to_stderr
-
-    known = new_secrets()
-    journal = open_journal((directory or default_directory(os.environ)).absolute(), known)
-    return journal, Dialogue(known, click.echo, print_to_stderr, is_json)

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import os
-import sys
 import time
 from pathlib import Path
 from typing import Final
 
 import click
-from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
@@ -19,7 +16,6 @@ from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import INVENTORY, NODES
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, os_error_message, replace_file
-from symphony_doctor.console.prompts import confirm
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.access import REPAIR_FILE, SYSTEM_FILE
@@ -49,26 +45,16 @@ def command(
       symphony-doctor credentials --output monitoring.creds --expires 365d
       symphony-doctor credentials --repair
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.changes.journal import default_directory
     from symphony_doctor.formats.nats.jwt_make import credentials_file
     from symphony_doctor.formats.nats.seeds import make_user
     from symphony_doctor.sources.nats.own_users import READ_SUBJECTS, REPAIR_SUBJECTS
-    from symphony_doctor.workflows.credentials import SignerSearch
-    from symphony_doctor.workflows.diagnose import new_secrets
-    from symphony_doctor.workflows.fix import open_journal, print_message, with_absolute_paths
+    from symphony_doctor.workflows.check_selection import load_checks
+    from symphony_doctor.workflows.credentials import find_signer
+    from symphony_doctor.workflows.frames import open_frame
 
     path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
     _check_output(path, force=force)
-    request, known = request_of(target), new_secrets()
-    search = SignerSearch(
-        with_absolute_paths(request),
-        replace(options, restart=True),
-        open_journal((options.journal or default_directory(os.environ)).absolute(), known),
-        known,
-        lambda text: print_message(text, known, click.echo),
-        lambda question: options.yes or _agrees(question),
-    )
-    signer = run_interruptible(search.signer())
+    signer = run_interruptible(find_signer(open_frame(request_of(target), options, load_checks(()).checks)))
     if signer is None:
         return 0
     now, lifetime = time.time(), expires or (_REPAIR_LASTS if repair else None)
@@ -100,10 +86,3 @@ def _check_output(path: Path, *, force: bool) -> None:
         claims = None
     if claims is None or claims.name != USER_NAME:
         raise UsageError(f"{path} exists, and the doctor did not write it. Use --force to replace it, or --output FILE")
-
-
-def _agrees(question: str) -> bool:
-    if not sys.stdin.isatty():
-        click.echo("Not a terminal; use --yes to apply the plan", err=True)
-        return False
-    return confirm(question)

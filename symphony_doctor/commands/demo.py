@@ -8,19 +8,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.options import NO_COLOR
 from symphony_doctor.commands.lab import LabFailed
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.workflows.check_selection import load_checks
-from symphony_doctor.workflows.diagnose import diagnose_cluster, diagnose_with_snapshot, for_people, new_secrets, write
+from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, write
 
 if TYPE_CHECKING:
     from symphony_doctor.lab.cluster import Lab
     from symphony_doctor.model.check import Check
-    from symphony_doctor.remedies.executor import Diagnosis
-    from symphony_doctor.secrets.redaction import Secrets
     from symphony_doctor.sources.request import Request
 
 DEFAULT_FAULT = "r1-bucket"
@@ -58,7 +57,6 @@ def command(fault: str, nodes: int, no_color: bool) -> int:
 
 async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
     from symphony_doctor.lab.cluster import Lab
-    from symphony_doctor.remedies.executor import Diagnosis
     from symphony_doctor.sources.nats.credentials import creds_file
     from symphony_doctor.sources.node.directory import NodeDirectory
     from symphony_doctor.sources.request import Request
@@ -81,12 +79,12 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
             _say(f"3. Breaking the cluster: {broken.text}.")
             _say("4. Diagnosing the cluster again:")
             known = new_secrets()
-            report, cluster = await diagnose_with_snapshot(request, checks, known)
-            write(for_people(report, cluster, request), known, color=color)
+            report = await diagnose_cluster(request, checks, known)
+            write(report, known, color=color)
             if report.is_healthy:
                 raise DemoFailed("the diagnosis did not find the fault")
             _say("5. Repairing the cluster:")
-            if not await _repair(lab, request, checks, known, Diagnosis(cluster, report)):
+            if not await _repair(lab, request, checks):
                 _say("The doctor cannot repair this fault. Follow the report.")
                 return
             _say("6. Verifying the repair:")
@@ -96,14 +94,17 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
                 raise DemoFailed("the cluster is not healthy after the repair")
 
 
-async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...], known: Secrets, seen: Diagnosis) -> bool:
+async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool:
     """Do as `fix --yes` with everybody's credentials, and restart where it says so; tell whether it did anything."""
     from symphony_doctor.sources.nats.credentials import creds_file
-    from symphony_doctor.workflows.fix import RepairSetting, repair
+    from symphony_doctor.workflows.fix import Repair
+    from symphony_doctor.workflows.frames import open_frame
 
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)
-    outcomes = await repair(RepairSetting(request, checks, known), repair_options, seen, click.echo, click.echo)
+    frame = open_frame(request, repair_options, checks)
+    frame.dialogue = replace(frame.dialogue, err=click.echo)
+    outcomes = await Repair(frame).apply_plan((await frame.diagnose())[0])
     for outcome in outcomes:
         if outcome.planned.step.waits:
             await lab.restart_node(outcome.planned.step["node"])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 
 import click
@@ -19,11 +18,8 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.run import CHECKS_AND_REPORT, REPAIRS, WATCH, ReportOptions, WatchOptions, diagnose
 from symphony_doctor.commands.verify import RATE, verification_of
 from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.prompts import confirm
 from symphony_doctor.errors import UsageError
-from symphony_doctor.formats.printable import printable
 from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.fix import NotUndone
 
 
 @click.group("fix", cls=GroupedGroup, invoke_without_command=True)
@@ -82,10 +78,9 @@ hide_options(command, "bundles", "watch", "every", "capture", "keep")
 @JOURNAL
 def log(journal: Path | None) -> None:
     """List all planned, completed and interrupted steps, oldest first."""
-    from symphony_doctor.changes.journal import default_directory
+    from symphony_doctor.changes.journal import default_directory, open_journal
     from symphony_doctor.formats.printable import one_line
     from symphony_doctor.remedies.history import history
-    from symphony_doctor.workflows.fix import open_journal
 
     found = open_journal(journal or default_directory(os.environ), new_secrets())
     cluster = ""
@@ -105,31 +100,9 @@ def log(journal: Path | None) -> None:
 @change_options(YES, *ACCOUNT_ACCESS, SERVICE)
 def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None:
     """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps."""
-    from symphony_doctor.changes.journal import default_directory
-    from symphony_doctor.remedies.history import choose_steps_to_undo, history, plan_of
-    from symphony_doctor.workflows.check_selection import providers
-    from symphony_doctor.workflows.fix import all_actions, open_journal, undo
+    from symphony_doctor.sources.request import Request
+    from symphony_doctor.workflows.fix_undo import undo
+    from symphony_doctor.workflows.frames import open_frame
 
-    known = new_secrets()
-    journal = open_journal(options.journal or default_directory(os.environ), known)
-    actions = all_actions(providers(()), lambda text: click.echo(text, err=True))
-    final = frozenset(name for name, action in actions.items() if action.undo is None)
-    steps = choose_steps_to_undo(history(journal.entries()), step, final)
-    if len(steps) > 1:
-        for each in steps:
-            if each.last.action in final:
-                reason = actions[each.last.action].why_no_undo
-                click.echo(printable(f"{each.last.step} stays, {each.last.title}: {reason}"))
-        steps = [each for each in steps if each.last.action not in final]
-    if not options.yes:
-        last = steps[0].last
-        what = f"{last.step}, {last.title}" if len(steps) == 1 else f"{len(steps)} steps of plan {plan_of(last.step)}"
-        if len(steps) > 1:
-            for each in steps:
-                click.echo(printable(f"{each.last.step} {each.last.title}"), err=True)
-        if not sys.stdin.isatty():
-            raise NotUndone(f"not a terminal; use --yes to undo {what}")
-        if not confirm(f"Undo {what}?"):
-            raise click.Abort
-    options = replace(options, yes=True, restart=True)
-    run_interruptible(undo(steps, journal, options, lambda: request_of(target), known, os.environ, click.echo))
+    frame = open_frame(Request(environment=os.environ), replace(options, restart=True))
+    run_interruptible(undo(frame, step, lambda: request_of(target)))

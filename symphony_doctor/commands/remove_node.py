@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import sys
-from functools import partial
-
 import click
 
 from symphony_doctor.changes.repair_options import RepairOptions
@@ -24,8 +20,7 @@ from symphony_doctor.cli.repair_options import (
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.output import write_clean
-from symphony_doctor.console.prompts import confirm, confirm_by_name
+from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import UsageError
 
 
@@ -56,31 +51,17 @@ def command(target: Target, name: str, options: RepairOptions, allow_pause: bool
       symphony-doctor remove-node node5 --ssh --temporary-keys
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.reports.removal import Status, result_document, result_text
-    from symphony_doctor.workflows.check_selection import load_checks, providers
-    from symphony_doctor.workflows.diagnose import new_secrets
-    from symphony_doctor.workflows.fix import RepairSetting, print_message, with_absolute_paths
+    from symphony_doctor.safety.gate import Consent
+    from symphony_doctor.workflows.check_selection import load_checks
+    from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.remove_node import NodeRemoval
 
     request = request_of(target)
     if not request.network or request.bundles:
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
-    known = new_secrets()
-    setting = RepairSetting(with_absolute_paths(request), load_checks((), request.judging).checks, known, providers(()))
-
-    def tell(text: str) -> None:
-        print_message(text, known, partial(click.echo, err=is_json))
-
-    removal = NodeRemoval(name, setting, options, tell, partial(_agrees, yes=options.yes), allows_pause=allow_pause)
-    result = run_interruptible(removal.run())
-    tell(result_text(result))
+    frame = open_frame(request, options, load_checks((), request.judging).checks, is_json=is_json, needs_terminal=True)
+    result = run_interruptible(NodeRemoval(name, frame, Consent(pauses=allow_pause)).run())
+    frame.dialogue.tell(result_text(result))
     if is_json:
-        write_clean(f"{json.dumps(result_document(result), indent=2)}\n", known)
+        write_json(result_document(result), frame.dialogue.known)
     return 0 if result.status in {Status.REMOVED, Status.PLANNED} else 1
-
-
-def _agrees(question: str, name: str, *, yes: bool) -> bool:
-    if name:
-        return not yes and sys.stdin.isatty() and confirm_by_name(question, name)
-    if not yes and not sys.stdin.isatty():
-        raise UsageError("not a terminal, so nothing was changed; use --yes to apply the plan")
-    return yes or confirm(question)

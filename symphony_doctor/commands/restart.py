@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import sys
-from functools import partial
-
 import click
 
 from symphony_doctor.changes.repair_options import RepairOptions
@@ -24,8 +20,7 @@ from symphony_doctor.cli.repair_options import (
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import RUNNING_CLUSTER
 from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.output import write_clean
-from symphony_doctor.console.prompts import confirm, confirm_by_name
+from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import UsageError
 
 
@@ -77,33 +72,17 @@ def command(
 
     from symphony_doctor.safety.gate import Consent
     from symphony_doctor.workflows.check_selection import load_checks
-    from symphony_doctor.workflows.diagnose import new_secrets
-    from symphony_doctor.workflows.fix import RepairSetting, print_message, with_absolute_paths
+    from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
     from symphony_doctor.workflows.restarter import WITHIN
 
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")
-    request, known = request_of(target), new_secrets()
-    consent = Consent(allow_pause, allow_unknown, options.confirmed)
-    tell = partial(print_message, known=known, notify=partial(click.echo, err=is_json))
-    restart = RollingRestart(
-        RepairSetting(with_absolute_paths(request), load_checks((), request.judging).checks, known),
-        options,
-        RestartOptions(names, while_down or "", consent, WITHIN if wait is None else wait, resumes=not no_resume),
-        tell,
-        lambda question: options.yes or _agrees(question),
-        lambda name: not options.yes and sys.stdin.isatty() and confirm_by_name(f"Lose this data on {name}", name),
-    )
-    result = run_interruptible(restart.run())
-    tell(result.message)
+    request, consent = request_of(target), Consent(allow_pause, allow_unknown, options.confirmed)
+    frame = open_frame(request, options, load_checks((), request.judging).checks, is_json=is_json)
+    wanted = RestartOptions(names, while_down or "", consent, WITHIN if wait is None else wait, resumes=not no_resume)
+    result = run_interruptible(RollingRestart(frame, wanted).run())
+    frame.dialogue.tell(result.message)
     if is_json:
-        write_clean(f"{json.dumps(msgspec.to_builtins(result), indent=2)}\n", known)
+        write_json(msgspec.to_builtins(result), frame.dialogue.known)
     return result.status
-
-
-def _agrees(question: str) -> bool:
-    if not sys.stdin.isatty():
-        click.echo("Not a terminal; use --yes to apply the plan", err=True)
-        return False
-    return confirm(question)

@@ -318,13 +318,13 @@ def diagnose(
     known, problems, has_failed = new_secrets(), not_loaded(loaded), False
     run_checks = partial(diagnose_cluster, checks=checks, known=known, problems=problems)
     if fix:
-        from symphony_doctor.workflows.fix import RepairSetting, diagnose_and_repair
+        from symphony_doctor.workflows.fix import diagnose_and_repair
+        from symphony_doctor.workflows.frames import open_frame
 
-        setting = RepairSetting(request, loaded.checks, known, providers(reporting.checks_directories))
-        is_shown = format_ == "terminal" and output is None
-        tell = partial(click.echo, err=not say_on_stdout)
+        frame = open_frame(request, repair_options, loaded.checks, problems, known=known, is_json=not say_on_stdout)
+        plugins, is_shown = providers(reporting.checks_directories), format_ == "terminal" and output is None
         report, has_failed = run_interruptible(
-            diagnose_and_repair(setting, repair_options, checks, problems, wait or 0.0, tell, is_shown=is_shown)
+            diagnose_and_repair(frame, checks, plugins, wait or 0.0, is_shown=is_shown)
         )
     elif watch:
         save = partial(reporting.write, known=known) if output else None

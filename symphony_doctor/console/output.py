@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import stat
 import sys
@@ -46,6 +47,11 @@ def check_writable(path: Path) -> None:
         raise UsageError(f"--output: {path}: no such file or directory")
     if not os.access(parent, os.W_OK | os.X_OK) and not _is_written_in_place(path):
         raise UsageError(f"--output: {path}: permission denied")
+
+
+def write_json(document: object, known: Secrets) -> None:
+    """Write a JSON document to standard output, as ``write_clean`` does."""
+    write_clean(f"{json.dumps(document, indent=2)}\n", known)
 
 
 def write_clean(

@@ -9,22 +9,17 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import LIFETIME, RepairAccess, endpoints_of, log_in
-from symphony_doctor.changes.journal import Entry, Journal
-from symphony_doctor.changes.lock import locked
-from symphony_doctor.changes.node_shell import NodeShell
-from symphony_doctor.changes.remote_lock import locked_remotely
-from symphony_doctor.changes.temporary_keys import TemporaryKeys
+from symphony_doctor.changes.frame import Change, Frame
+from symphony_doctor.changes.journal import Entry, StepRecord
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
 from symphony_doctor.jetstream.connection import Connection
@@ -34,7 +29,6 @@ from symphony_doctor.model.action import (
     PROCEDURE,
     Access,
     Action,
-    ActionIO,
     Refusal,
     RepairFailed,
     RepairRefused,
@@ -45,17 +39,15 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
-from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
 from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
-from symphony_doctor.remedies.step_io import Compose, StepIO
+from symphony_doctor.remedies.step_io import Compose, Join, StepIO
 from symphony_doctor.safety.prediction import Prediction
-from symphony_doctor.sources.deadline import pause_after
 
 SETTLE = 20.0
 """Seconds within which the cluster's reports must show the effect of a repair."""
 
-_PAUSE = 0.5
 _MOST = 100
 """Maximum steps in one batch, because a temporary user is valid for only some minutes."""
 
@@ -75,22 +67,12 @@ _FAILS = "the same repair failed for others"
 _MOST_SUBJECTS = 8
 
 
-class Diagnosis(Struct, frozen=True):
-    """Snapshot and report of one diagnosis."""
-
-    cluster: Cluster
-    report: Report
-
-
 class Undone(Struct, frozen=True):
     """The result of undoing one step, in a sentence."""
 
     step: str
     words: str
     has_failed: bool = False
-
-
-Record = Callable[[Mapping[str, object]], None]
 
 
 class _Made(Struct, frozen=True):
@@ -195,32 +177,25 @@ def _of_any_stream(subject: str) -> str:
 
 
 class Executor(Struct, frozen=True):
-    """The executor of a plan, with its dependencies. ``rediagnose`` collects fresh evidence and runs every check on it.
+    """The executor of a plan. ``tell_outcome`` gets each outcome as soon as it is verified."""
 
-    ``tell`` gets the progress, ``tell_outcome`` each outcome as soon as it is verified.
-    """
-
+    change: Change
     actions: Mapping[str, Action]
     repair_access: RepairAccess
-    journal: Journal
-    rediagnose: Callable[[], Awaitable[Diagnosis]]
-    tell: Callable[[str], None]
-    tell_outcome: Callable[[Outcome], None]
-    seconds: float = 5.0
+    tell_outcome: Callable[[Outcome], None] = lambda _: None
     settle: float = SETTLE
-    extra: Mapping[str, str] | None = None
-    cluster: str = ""
-    """name and nodes of the cluster, for the journal"""
     compose: Compose | None = None
-    join: Callable[[Sequence[NodeShell]], Awaitable[str]] | None = None
+    join: Join | None = None
+
+    @property
+    def frame(self) -> Frame:
+        """Return the frame. Its diagnosis after one batch is the one before the next."""
+        return self.change.frame
 
     async def carry_out(self, plan: Plan, agreed: frozenset[str]) -> tuple[Outcome, ...]:
         """Apply the steps whose ids are in ``agreed``, in order, and return the outcome of each step."""
-        self.journal.append(
-            *(self._entry(planned.id, journals.PLANNED, planned.step, planned.finding) for planned in plan.steps)
-        )
+        self.frame.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
         outcomes: dict[str, Outcome] = {}
-        last: Diagnosis | None = None
         for batch in batches(plan.steps, {name for name, action in self.actions.items() if action.scales}):
             # the steps of a batch have the same cause
             earlier = {
@@ -240,28 +215,22 @@ class Executor(Struct, frozen=True):
                 else:
                     chosen.append(planned)
             if chosen:
-                # the diagnosis after one batch is reused as the one before the next
-                is_proven = _has_worked(earlier[_kind(chosen[0])])
-                taken, last = await self._take(chosen, last or await self.rediagnose(), is_proven=is_proven)
-                outcomes |= taken
+                outcomes |= await self._take(chosen, is_proven=_has_worked(earlier[_kind(chosen[0])]))
             for planned in batch:
                 self.tell_outcome(outcomes[planned.id])
             if any(outcomes[planned.id].verdict in {Verdict.WORSE, Verdict.ROLLED_BACK} for planned in batch):
-                self.tell("the remaining steps were skipped")
+                self.frame.dialogue.warn("the remaining steps were skipped")
                 break
         return tuple(outcomes[planned.id] for planned in plan.steps if planned.id in outcomes)
 
-    async def _take(
-        self, batch: Sequence[PlannedStep], before: Diagnosis, *, is_proven: bool
-    ) -> tuple[dict[str, Outcome], Diagnosis]:
-        """Apply the steps that are still valid. Return their outcomes and one diagnosis made after all of them."""
+    async def _take(self, batch: Sequence[PlannedStep], *, is_proven: bool) -> dict[str, Outcome]:
+        """Apply the steps that are still valid, and return their outcomes."""
         outcomes: dict[str, Outcome] = {}
+        report, cluster = self.frame.report, self.frame.cluster
         ready = []
-        findings = {each.id: each for each in before.report.findings}
-        refusals = {
-            planned.id: self._changed(planned, findings.get(planned.finding), before.cluster) for planned in batch
-        }
-        lacking = lack_of_room((each.step for each in batch if not refusals[each.id]), before.cluster, self.actions)
+        findings = {each.id: each for each in report.findings}
+        refusals = {planned.id: self._changed(planned, findings.get(planned.finding), cluster) for planned in batch}
+        lacking = lack_of_room((each.step for each in batch if not refusals[each.id]), cluster, self.actions)
         for planned in batch:
             refusal = refusals[planned.id]
             if planned.step in lacking:
@@ -272,27 +241,19 @@ class Executor(Struct, frozen=True):
                 ready.append(planned)
                 continue
             outcomes[planned.id] = refusal
-            self._try_append(
-                self._entry(planned.id, journals.REFUSED, planned.step, planned.finding, words=refusal.words)
-            )
+            self._note(journals.REFUSED, (planned, refusal.words))
         made: list[_Made] = []
-        for each in await self._apply_all(ready, before.cluster, is_proven=is_proven):
+        for each in await self._apply_all(ready, cluster, is_proven=is_proven):
             if isinstance(each, Outcome):
                 outcomes[each.planned.id] = each
             else:
                 made.append(each)
-        judged, after = await self._judge(made, before) if made else ([], before)
+        judged = await self._judge(made, findings) if made else []
         failed = {each.planned.id for each in made if each.has_failed}
         outcomes |= {each.planned.id: each for each in judged}
-        self._try_append(
-            *(
-                self._entry(each.planned.id, journals.DONE, each.planned.step, each.planned.finding, words=text)
-                for each in judged
-                if each.planned.id not in failed and each.verdict is not Verdict.ROLLED_BACK
-                for text in [f"{each.verdict}: {each.words}"]
-            )
-        )
-        return outcomes, after
+        done = (each for each in judged if each.planned.id not in failed and each.verdict is not Verdict.ROLLED_BACK)
+        self._note(journals.DONE, *((each.planned, f"{each.verdict}: {each.words}") for each in done))
+        return outcomes
 
     async def _apply_all(
         self, batch: Sequence[PlannedStep], cluster: Cluster, *, is_proven: bool
@@ -351,10 +312,12 @@ class Executor(Struct, frozen=True):
         servers, system = None, system_account(cluster)
         if system is not None and self.repair_access.has_key(system, cluster):
             user = await self._log_in(stack, Access(system, ledger.SYSTEM_SUBJECTS), cluster, _SCALING_LASTS)
-            seconds = max(self.seconds, _ALL_STREAMS)
+            seconds = max(self.frame.request.seconds, _ALL_STREAMS)
             servers = ledger.Servers(Connection(user, seconds, seconds), sum(node.is_up for node in cluster.nodes))
-        account = Connection(client, self.seconds)
-        return client, ledger.Ledger(account, servers, allows_deletion=True, tell=self.tell, seconds=self.settle)
+        account = Connection(client, self.frame.request.seconds)
+        return client, ledger.Ledger(
+            account, servers, allows_deletion=True, tell=self.frame.dialogue.warn, seconds=self.settle
+        )
 
     async def _audited(self, results: Sequence[_Made | Outcome], guard: ScalingGuard) -> list[_Made | Outcome]:
         """Compare the streams of all steps that changed something, and roll back where that removes a difference."""
@@ -362,16 +325,8 @@ class Executor(Struct, frozen=True):
         audits = await guard.audit(
             made, failed={name for name, each in made.items() if each.has_failed}, rolls_back=True
         )
-        self._try_append(
-            *(
-                self._entry(
-                    planned.id, journals.UNDONE, planned.step, planned.finding, words=f"rolled back: {audit.words}"
-                )
-                for name, audit in audits.items()
-                if audit.is_rolled_back
-                for planned in [made[name].planned]
-            )
-        )
+        undone = ((made[name].planned, f"rolled back: {it.words}") for name, it in audits.items() if it.is_rolled_back)
+        self._note(journals.UNDONE, *undone)
         return [
             replace(each, audit=audits.get(each.planned.step["stream"])) if isinstance(each, _Made) else each
             for each in results
@@ -380,35 +335,31 @@ class Executor(Struct, frozen=True):
     async def _attempt(
         self, planned: PlannedStep, client: Client | None, guard: ScalingGuard | None
     ) -> _Made | Outcome:
-        step, begun = planned.step, list[bool]()
-        self.tell(f"{planned.id}: {step.title} ...")
-
-        def record(before: Mapping[str, object]) -> None:
-            self.journal.append(self._entry(planned.id, journals.BEGAN, step, planned.finding, before=before))
-            begun.append(True)
+        step, action_io = planned.step, self._action_io(client, self._record(planned))
+        self.frame.dialogue.warn(f"{planned.id}: {step.title} ...")
 
         try:
             if guard is not None:
                 await guard.record(step["stream"], int(step["replicas"]))
-            words = await self.actions[step.action].apply(step, self._action_io(client, planned.id, record))
+            words = await self.actions[step.action].apply(step, action_io)
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             words = str(error)
             # a refusal precedes the change, or comes from a file operation that changed nothing
-            if not begun or isinstance(error, RepairRefused | DoctorError):
+            if not action_io.has_begun or not isinstance(error, RepairFailed | RepairUncertain):
                 return self._refused(planned, words)
             if isinstance(error, RepairUncertain):
                 words += "; it is unknown whether the change was made"
-            self._try_append(self._entry(planned.id, journals.FAILED, step, planned.finding, words=words))
+            self._note(journals.FAILED, (planned, words))
             return _Made(planned, words, has_failed=True)
         except BaseException:
-            if begun:
-                self.tell(f"{planned.id}: interrupted; `symphony-doctor fix log` shows the changes")
+            if action_io.has_begun:
+                self.frame.dialogue.warn(f"{planned.id}: interrupted; `symphony-doctor fix log` shows the changes")
             raise
-        self._try_append(self._entry(planned.id, journals.DONE, step, planned.finding, words=words))
+        self._note(journals.DONE, (planned, words))
         return _Made(planned, words)
 
     def _refused(self, planned: PlannedStep, words: str) -> Outcome:
-        self._try_append(self._entry(planned.id, journals.REFUSED, planned.step, planned.finding, words=words))
+        self._note(journals.REFUSED, (planned, words))
         return Outcome(planned, Verdict.REFUSED, f"{words}. Nothing was changed")
 
     def _changed(self, planned: PlannedStep, found: ReportedFinding | None, cluster: Cluster) -> Outcome | None:
@@ -423,7 +374,7 @@ class Executor(Struct, frozen=True):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {remedy.title}")
         if remedy is None or (remedy.action or PROCEDURE) != planned.step.action:
             return Outcome(planned, Verdict.REFUSED, "the cluster changed since the plan: a different repair is needed")
-        steps = steps_of(remedy, cluster, self.actions, self.repair_access, self.extra or {})
+        steps = steps_of(remedy, cluster, self.actions, self.repair_access, self.frame.options.parameters)
         if isinstance(steps, Refusal):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
         if planned.step not in steps:
@@ -443,70 +394,41 @@ class Executor(Struct, frozen=True):
         ):
             login = await log_in(access, self.repair_access, cluster, time.time(), lifetime)
         else:
-            login = await stack.enter_async_context(self.keys.log_in(access, cluster, endpoints, lifetime))
-        return await stack.enter_async_context(connect(endpoints, login, self.seconds))
+            login = await stack.enter_async_context(self.frame.keys.log_in(access, cluster, endpoints, lifetime))
+        return await stack.enter_async_context(connect(endpoints, login, self.frame.request.seconds))
 
-    @property
-    def keys(self) -> TemporaryKeys:
-        """Return the manager of temporary signing keys."""
-        return TemporaryKeys(self.repair_access, self.journal, self.tell, self.seconds, self.cluster)
-
-    def _action_io(self, client: Client | None, number: str, record: Record) -> ActionIO:
-        """Return the ``ActionIO`` for one step."""
-
-        async def diagnose() -> Report:
-            return (await self.rediagnose()).report
-
+    def _action_io(self, client: Client | None, record: StepRecord, together: Sequence[str] = ()) -> StepIO:
         return StepIO(
-            client,
-            record=record,
-            copy=self.journal.keep,
-            folders=[*self.repair_access.directories.values(), self.journal.directory],
-            mark=number,
-            seconds=self.seconds,
-            remote=self.repair_access.remote.values(),
-            resolvers=self.repair_access.resolvers,
-            shells=self.repair_access.shells,
-            diagnose=diagnose,
-            join=self.join,
-            compose=self.compose,
+            client, self.change, self.repair_access, record, together=together, join=self.join, compose=self.compose
         )
 
-    async def _judge(self, made: Sequence[_Made], before: Diagnosis) -> tuple[list[Outcome], Diagnosis]:
-        """Diagnose until the findings are gone or the time is over, and return each step's outcome.
-
-        The last diagnosis is returned too.
-        """
-        known = {each.id for each in before.report.findings}
+    async def _judge(self, made: Sequence[_Made], known: Collection[str]) -> list[Outcome]:
+        """Diagnose until the findings are gone or the time is over. ``known`` are the findings before the steps."""
         awaited = [each for each in made if each.audit is None or not each.audit.is_rolled_back]
-        settles = any(not (each.planned.step.waits or each.has_failed) for each in awaited)
-        until = time.monotonic() + (self.settle if settles else 0.0)
-        while True:
-            began = time.process_time()
-            after = await self.rediagnose()
-            there = {each.id for each in after.report.findings}
+        repaired = {each.planned.finding for each in awaited}
+
+        def is_new(found: ReportedFinding) -> bool:
             # a finding that an earlier fault explains can appear late; the step did not cause it
-            fresh = [
-                each
-                for each in after.report.findings
-                if each.severity >= Severity.ERROR and not {each.id, each.cause} & known
-            ]
-            is_done = not fresh and not any(each.planned.finding in there for each in awaited)
-            if is_done or time.monotonic() >= until:
-                break
-            await asyncio.sleep(pause_after(time.process_time() - began, _PAUSE))
-        new = "; ".join(f"{each.code} {each.finding.title}" for each in fresh[:3])
+            return found.severity >= Severity.ERROR and found.id not in known and found.cause not in known
+
+        settles = any(not (each.planned.step.waits or each.has_failed) for each in awaited)
+        await self.frame.wait_for(
+            lambda report: not any(is_new(each) or each.id in repaired for each in report.findings),
+            self.settle if settles else 0.0,
+        )
+        there = {each.id: each for each in self.frame.report.findings}
+        new = "; ".join([f"{each.code} {each.finding.title}" for each in there.values() if is_new(each)][:3])
         return [
             _judged(each, self.actions[each.planned.step.action], is_gone=each.planned.finding not in there, new=new)
             for each in made
-        ], after
+        ]
 
-    async def undo(self, steps: Sequence[tuple[Entry, Entry]], cluster: Cluster) -> list[Undone]:
+    async def undo(self, steps: Sequence[tuple[Entry, Entry]]) -> list[Undone]:
         """Undo steps of one action and one account. Each is a pair of its last journal entry and its ``began`` entry.
 
         Raises ``RepairRefused`` if none can be undone.
         """
-        first = step_of(steps[0][0])
+        first, cluster, journal = step_of(steps[0][0]), self.frame.cluster, self.frame.journal
         action = self.actions.get(first.action)
         if action is None or (put_back := action.undo) is None:
             raise RepairRefused(action.why_no_undo if action else f"unknown action {first.action}")
@@ -518,19 +440,16 @@ class Executor(Struct, frozen=True):
 
         async def one(entry: Entry, before: Entry) -> Undone:
             step, number = step_of(entry), f"undo-{entry.step}-{secrets.token_hex(2)}"
-
-            def record(what: Mapping[str, object]) -> None:
-                undoing = replace(step, title=f"undo {entry.step}")
-                self.journal.append(self._entry(number, journals.BEGAN, undoing, entry.finding, before=what))
-
+            record = journal.step_of_action(number, replace(step, title=f"undo {entry.step}"), entry.finding)
+            action_io = self._action_io(client, record, before.before["nodes"] if step.action == PROCEDURE else ())
             async with turns:
                 try:
                     if guard is not None:
                         await guard.record(step["stream"], int(step["had"]))
-                    words = await put_back(step, before.before, self._action_io(client, number, record))
+                    words = await put_back(step, before.before, action_io)
                 except (RepairRefused, RepairFailed, RepairUncertain) as error:
                     return Undone(entry.step, f"{entry.step} was not undone: {error}", has_failed=True)
-            self.journal.append(self._entry(entry.step, journals.UNDONE, step, entry.finding, words=words))
+            StepRecord(journal, entry).write(journals.UNDONE, words)
             return Undone(entry.step, words)
 
         async with AsyncExitStack() as stack:
@@ -547,55 +466,18 @@ class Executor(Struct, frozen=True):
             for each, audit in zip(results, map(audits.get, names), strict=True)
         ]
 
-    def _entry(
-        self,
-        number: str,
-        phase: str,
-        step: Step,
-        finding: str,
-        *,
-        before: Mapping[str, Any] | None = None,
-        words: str = "",
-    ) -> Entry:
-        return Entry(
-            at=journals.now(),
-            step=number,
-            phase=phase,
-            action=step.action,
-            title=step.title,
-            where=step.where,
-            finding=finding,
-            parameters=dict(step.parameters),
-            access=msgspec.to_builtins(step.access) if step.access else None,
-            before=before or {},
-            words=words,
-            cluster=self.cluster,
-        )
+    def _record(self, planned: PlannedStep) -> StepRecord:
+        return self.frame.journal.step_of_action(planned.id, planned.step, planned.finding)
 
-    def _try_append(self, *entries: Entry) -> None:
+    def _note(self, phase: str, *results: tuple[PlannedStep, str]) -> None:
         try:
-            self.journal.append(*entries)
+            self.frame.journal.append(*(self._record(planned).entry(phase, words) for planned, words in results))
         except JournalError as error:
             # not fatal: the journal already has the replaced state, which is enough to trace the step
-            self.tell(str(error))
+            self.frame.dialogue.warn(str(error))
 
 
 def step_of(entry: Entry) -> Step:
     """Rebuild a step from a journal entry, with the fields that an undo needs."""
     access = Access(entry.access["account"], tuple(entry.access["publish"])) if entry.access else None
     return Step(entry.action, tuple(entry.parameters.items()), entry.title, entry.where, (), Risk.SAFE, access)
-
-
-@asynccontextmanager
-async def locked_for(
-    repair_access: RepairAccess, journal: Journal, steps: Iterable[PlannedStep]
-) -> AsyncIterator[None]:
-    """Hold the lock of the journal and, if steps may change files, those of all node directories."""
-    on_files = [planned.step for planned in steps if planned.step.access is None]
-    nodes = {dict(step.parameters).get("node") for step in on_files}
-    async with locked_remotely(repair_access.remote.values() if on_files else ()), AsyncExitStack() as stack:
-        stack.enter_context(locked([journal.directory, *(repair_access.directories.values() if on_files else ())]))
-        for shell in repair_access.remote.values():
-            if shell.name in nodes:
-                await stack.enter_async_context(shell.mounted())
-        yield

@@ -5,67 +5,71 @@ Each step gets its own instance, with one login and the directories of the nodes
 
 from __future__ import annotations
 
-import asyncio
 import os
 import posixpath
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any
 
+from msgspec.structs import asdict
 from nats.aio.client import Client
 
 from symphony_doctor import atomic_files as files
+from symphony_doctor import polling
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.frame import Change
+from symphony_doctor.changes.journal import StepRecord
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.jetstream.connection import Connection
-from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model import timing
+from symphony_doctor.model.action import PROCEDURE, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.report import Report
+from symphony_doctor.safety.gate import Gate
 from symphony_doctor.sources.remote.host import split_location
-
-ELECTION = 20.0
-"""Seconds after a start in which some checks cannot distinguish a fault from an election."""
 
 Compose = Callable[[Sequence[NodeShell], int], Awaitable[Sequence[Mapping[str, bytes]]]]
 """A function that returns each node's changed files by path. The first so many nodes keep their identity."""
 
 
+Join = Callable[[Change, Sequence[NodeShell]], Awaitable[str]]
+"""A function that makes a cluster of nodes, and returns the result."""
+
+
+class _Node(NodeShell, frozen=True, kw_only=True):
+    """A node as an action sees it (see ``model.action.NodeControl``)."""
+
+    controller: Callable[[str, str], Awaitable[None]]
+
+    async def control(self, action: str) -> None:
+        await self.controller(self.name, action)
+
+
 class StepIO(Connection):
     """The input and output of one step (see ``model.action.ActionIO``).
 
-    ``record`` writes the replaced state to the journal. ``copy`` stores a backup next to the journal. Files are changed
-    only in ``folders``, ``resolvers`` and the directories of the ``remote`` nodes. ``mark`` is the suffix of backup
-    names. ``shells`` are the nodes that may be stopped. ``diagnose`` returns a fresh report.
+    It changes only the files and stops only the nodes of ``access``. ``together`` are the nodes that an undo stops.
     """
 
     def __init__(
         self,
         client: Client | None,
+        change: Change,
+        access: RepairAccess,
+        record: StepRecord,
         *,
-        record: Callable[[Mapping[str, object]], None],
-        copy: Callable[[bytes], Path],
-        folders: Iterable[Path],
-        mark: str,
-        seconds: float,
-        remote: Iterable[NodeShell] = (),
-        resolvers: Collection[str] = (),
-        shells: Mapping[str, NodeShell] | None = None,
-        diagnose: Callable[[], Awaitable[Report]] | None = None,
-        join: Callable[[Sequence[NodeShell]], Awaitable[str]] | None = None,
+        together: Sequence[str] = (),
+        join: Join | None = None,
         compose: Compose | None = None,
     ) -> None:
-        super().__init__(client, seconds)
-        self._record = record
-        self._copy = copy
-        own = (Path(each) for each in resolvers if not split_location(each)[0])
-        self._folders = tuple(Path(os.path.realpath(folder)) for folder in (*folders, *own))
-        self._resolvers = resolvers
-        self._mark = mark
-        self._begun = False
-        self._remote = tuple(remote)
-        self._shells = shells or {}
-        self._diagnose = diagnose
-        self._join = join
-        self._compose = compose
+        super().__init__(client, change.frame.request.seconds)
+        self.has_begun = False
+        self._change, self._access, self._record, self._join, self._compose = change, access, record, join, compose
+        own = (Path(each) for each in access.resolvers if not split_location(each)[0])
+        folders = (*access.directories.values(), record.journal.directory, *own)
+        self._folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
+        self._planned = Gate(change.frame.cluster, is_preview=True)
+        self._together, self._stopped = together, set[str]()
 
     @property
     def now(self) -> float:
@@ -75,13 +79,26 @@ class StepIO(Connection):
     @property
     def mark(self) -> str:
         """Return the id of the step."""
-        return self._mark
+        return self._record.template.step
 
-    def node(self, name: str) -> NodeShell:
+    def node(self, name: str) -> _Node:
         """Return the files and the service of a node."""
-        if name not in self._shells:
+        if name not in self._access.shells:
             raise RepairRefused(f"{name} cannot be restarted from here. Use --node for its directory, and --restart")
-        return self._shells[name]
+        return _Node(**asdict(self._access.shells[name]), controller=self._control)
+
+    async def _control(self, name: str, action: str) -> None:
+        if action not in {"start", "stop", "restart"}:
+            raise RepairRefused(f"a step can start, stop or restart {name}, but not {action} it")
+        if action != "start" and name not in self._stopped:
+            names = self._together if name in self._together else [name]
+            is_gated = self._record.template.action == PROCEDURE and not self._together
+            consent = self._planned.consent_to_step(sorted({*self._stopped, *names}), is_gated=is_gated)
+            await self._change.stop([self.node(each) for each in names], consent)
+            self._stopped.update(names)
+        if action != "stop":
+            self._stopped.discard(name)
+            await self._change.start(self.node(name))
 
     async def send(self, node: str, arguments: Sequence[str], other: str, reading: Sequence[str]) -> None:
         """Run ``arguments`` on ``node``, and pipe the output to the command ``reading`` on ``other``."""
@@ -89,7 +106,7 @@ class StepIO(Connection):
 
     async def configuration(self, node: str, source: str, replaced: Collection[str]) -> Mapping[str, bytes]:
         """Return the configuration files, by path, that give ``node`` the identity of ``source``."""
-        members = [source, *(name for name in self._shells if name != source and name not in replaced)]
+        members = [source, *(name for name in self._access.shells if name != source and name not in replaced)]
         names = [*members, *sorted(replaced)]
         if self._compose is None:
             raise RepairRefused("the configuration of a node cannot be composed here")
@@ -99,23 +116,20 @@ class StepIO(Connection):
         """Make a cluster of nodes that keeps the data of the first one."""
         if self._join is None:
             raise RepairRefused("nodes cannot be joined here")
-        return await self._join([self.node(name) for name in nodes])
+        return await self._join(self._change, [self.node(name) for name in nodes])
 
     async def until_healthy(self, codes: Sequence[str], seconds: float) -> None:
         """Wait until the checks with these codes find nothing."""
-        if self._diagnose is None:
-            return
-        start = time.monotonic()
-        while True:
-            report = await self._diagnose()
-            found = [each for each in report.findings if each.code in codes]
+        frame, start = self._change.frame, polling.now()
+
+        def problem(report: Report) -> str:
             # some checks are skipped during an election
-            if not found and not (report.is_unproven and time.monotonic() < start + ELECTION):
-                return
-            if time.monotonic() > start + seconds:
-                left = f"{found[0].code} {found[0].finding.title}" if found else "some checks were skipped"
-                raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {left}")
-            await asyncio.sleep(1)
+            is_electing = report.is_unproven and polling.now() < start + timing.ELECTION
+            found = (f"{each.code} {each.finding.title}" for each in report.findings if each.code in codes)
+            return next(found, "some checks were skipped" if is_electing else "")
+
+        if not await frame.wait_for(lambda report: not problem(report), seconds):
+            raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {problem(frame.report)}")
 
     async def change(self, subject: str, body: object) -> dict[str, Any]:
         """Send a change."""
@@ -134,14 +148,16 @@ class StepIO(Connection):
 
     def keep(self, content: bytes) -> str:
         """Keep a copy beside the journal."""
-        return str(self._copy(content))
+        return str(self._record.journal.keep(content))
 
     def began(self, before: Mapping[str, object]) -> None:
         """Write the state that the step will replace to the journal."""
         # record the use of sudo, because an undo may have only the journal
-        by_sudo = {host.url for each in self._remote if (host := each.place.host) is not None and host.sudo}
-        self._record({**before, "sudo": sorted(by_sudo)} if by_sudo else before)
-        self._begun = True
+        by_sudo = {
+            host.url for each in self._access.remote.values() if (host := each.place.host) is not None and host.sudo
+        }
+        self._record.began({**before, "sudo": sorted(by_sudo)} if by_sudo else before)
+        self.has_begun = True
 
     async def replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool = True) -> None:
         """Replace a file; with ``keep`` the old one stays beside it."""
@@ -163,7 +179,7 @@ class StepIO(Connection):
 
     def kept_name(self, path: str) -> str:
         """Return the path of a replaced file's backup."""
-        return f"{path if split_location(path)[0] else os.path.realpath(path)}.before-{self._mark}"
+        return f"{path if split_location(path)[0] else os.path.realpath(path)}.before-{self.mark}"
 
     async def discard(self, path: str, kept: str, expected: str) -> bool:
         """Remove the backup of ``path`` and the temporary file of an interrupted write. Return true if any existed."""
@@ -182,9 +198,9 @@ class StepIO(Connection):
         """Return the shell of the remote node whose directory contains a file. Raises ``RepairRefused``."""
         host, path = split_location(location)
         inside = PurePosixPath(posixpath.normpath(path))
-        for shell in self._remote:
+        for shell in self._access.remote.values():
             place = shell.place
-            is_own = inside.is_relative_to(place.directory) or f"{host}{inside.parent}" in self._resolvers
+            is_own = inside.is_relative_to(place.directory) or f"{host}{inside.parent}" in self._access.resolvers
             if place.host is not None and place.host.url == host and is_own:
                 return shell
         raise RepairRefused(f"{location} is not in the directory of a node that was given")
@@ -198,5 +214,5 @@ class StepIO(Connection):
         return Path(path)
 
     def _must_have_begun(self) -> None:
-        if not self._begun:
+        if not self.has_begun:
             raise RepairRefused("the action did not write the change to the journal, which is a bug")

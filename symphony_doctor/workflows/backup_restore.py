@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import os
-import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from msgspec import Struct
 from msgspec.structs import replace
+from nats.aio.client import Client
 
 from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.digests import damaged_files
@@ -31,22 +28,21 @@ from symphony_doctor.backup.restore_plan import (
     select,
     with_pushed,
 )
-from symphony_doctor.backup.restore_run import LOGIN_LASTS, Restore, Result
+from symphony_doctor.backup.restore_run import LOGIN_LASTS, Restore
 from symphony_doctor.backup.restore_text import document, plan_lines, result_lines
-from symphony_doctor.changes.access import RepairAccess, endpoints_of
-from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.access import endpoints_of
+from symphony_doctor.changes.dialogue import Dialogue
+from symphony_doctor.changes.frame import Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeShell
-from symphony_doctor.changes.repair_access import repair_access_of, system_user
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.temporary_keys import TemporaryKeys
-from symphony_doctor.console.prompts import ask, confirm, confirm_by_name
+from symphony_doctor.changes.repair_access import system_user
+from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedFile
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.servers import RequestFailed, read_all_streams, read_state
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation, shell_line
@@ -54,49 +50,11 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import has_seed, trusted_signers
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.polling import poll
 from symphony_doctor.sources.backups import Backup, whole_backups
-from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.fix import cluster_title, print_message
-from symphony_doctor.workflows.gather import observe
-
-_FORMING: Final = 30.0
-"""Seconds in which new nodes elect a leader and find each other."""
 
 _REPORT_EVERY: Final = 5.0
 _ESTIMATE_FROM: Final = 0.02
-_NOT_A_TERMINAL: Final = "Not a terminal, so nothing was changed; use --yes to apply the plan"
-
-
-class Dialogue(Struct, frozen=True):
-    """The output of a command. With ``is_json``, all text goes to ``err``, and one document to ``out``."""
-
-    known: Secrets
-    out: Callable[[str], None]
-    err: Callable[[str], None]
-    is_json: bool
-
-    def show(self, lines: Iterable[str]) -> None:
-        """Print lines of the plan or of the result."""
-        # names from the backup must not start a line of their own
-        text = "\n".join(" " * (len(each) - len(each.lstrip(" "))) + one_line(each.lstrip(" ")) for each in lines)
-        print_message(text, self.known, self.err if self.is_json else self.out)
-
-    def tell(self, text: str) -> None:
-        """Print progress or a warning."""
-        print_message(one_line(text), self.known, self.err)
-
-    def finish(self, content: dict[str, Any]) -> None:
-        """Print the document, if one was asked for."""
-        if self.is_json:
-            self.out(self.known.clean(json.dumps(content, indent=2))[0])
-
-    def agrees(self, options: RepairOptions) -> bool:
-        """Tell whether the plan may be applied."""
-        if not options.yes and not sys.stdin.isatty():
-            self.tell(_NOT_A_TERMINAL)
-            return False
-        return options.yes or confirm("Apply this plan?")
 
 
 def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
@@ -107,31 +65,23 @@ def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
         raise BadBackupError(f"{backup.folder / path} is damaged: {why}.{more} Nothing was changed")
 
 
-async def restore(
-    backup: Backup, selection: Selection, request: Request, options: RepairOptions, journal: Journal, dialogue: Dialogue
-) -> int:
+async def restore(backup: Backup, selection: Selection, frame: Frame) -> int:
     """Restore accounts and streams into a running cluster, and return the exit status."""
     keys, streams = select(backup.manifest, selection)
     accounts = [each for each in backup.manifest.accounts if each.id in set(keys) and each.jwt is not None]
     files = [*(each.jwt for each in accounts if each.jwt), *(file for each in streams for file in each.files)]
     if (size := sum(each.size for each in files)) > 2**30:
-        dialogue.tell(f"Verifying {size_words(size)} of the backup")
-    _, cluster = await asyncio.gather(
-        asyncio.to_thread(require_intact, backup, files), observe(request, dialogue.known)
-    )
+        frame.dialogue.warn(f"Verifying {size_words(size)} of the backup")
+    _, cluster = await asyncio.gather(asyncio.to_thread(require_intact, backup, files), frame.observe())
     jwts = {each.id: _read_jwt(backup, each.jwt) for each in accounts if each.jwt}
     if not any(node.is_up for node in cluster.nodes):
         raise InputError("no node is up. Start Symphony. On new hosts, run `symphony-doctor backup restore-node` first")
     require_same_installation(backup.manifest, cluster)
     try:
-        cluster = await _formed(cluster, request, options, dialogue)
-        access = repair_access_of(request, options, cluster)
-        if options.dry_run:
-            return await _restore(backup, jwts, selection, cluster, access, request.seconds, options, journal, dialogue)
-        journal.prepare()
-        # the nodes' directories keep another doctor from restarting them meanwhile
-        with locked([journal.directory, *(each for each in access.directories.values() if os.access(each, os.W_OK))]):
-            return await _restore(backup, jwts, selection, cluster, access, request.seconds, options, journal, dialogue)
+        has_waited = await _wait_until_formed(frame)
+        if await frame.remove_left_keys() or has_waited:
+            await frame.observe()
+        return await _restore(backup, jwts, selection, frame)
     except RepairRefused as error:
         raise InputError(str(error)) from None
 
@@ -143,80 +93,96 @@ def _read_jwt(backup: Backup, file: SavedFile) -> Jwt:
         raise BadBackupError(f"{backup.folder / file.path} is not a valid account JWT: {error}") from None
 
 
-async def _formed(cluster: Cluster, request: Request, options: RepairOptions, dialogue: Dialogue) -> Cluster:
-    """Return the cluster when its meta leader knows every node that is up. Raises ``RequestFailed``."""
-    access, until = repair_access_of(request, options, cluster), time.monotonic() + _FORMING
-    names, has_waited = [node.peer_name for node in cluster.nodes if node.is_up], False
-    async with connect(endpoints_of(cluster, access), await system_user(access, cluster), request.seconds) as system:
-        while True:
+@asynccontextmanager
+async def _system(frame: Frame) -> AsyncIterator[Client]:
+    access, cluster = frame.access, frame.cluster
+    async with connect(
+        endpoints_of(cluster, access), await system_user(access, cluster), frame.request.seconds
+    ) as system:
+        yield system
+
+
+async def _wait_until_formed(frame: Frame) -> bool:
+    """Wait until the meta leader knows every node that is up; tell whether that took time. Raises ``RequestFailed``."""
+    names = [node.peer_name for node in frame.cluster.nodes if node.is_up]
+    async with _system(frame) as system:
+        async for attempt in poll(timing.ELECTION, 0.5):
             states = [each for each in await asyncio.gather(*(read_state(system, name) for name in names)) if each]
             reached = ({each.name, *each.peers} for each in states if each.leader == each.name or not each.is_clustered)
             if any(each >= set(names) for each in reached):
-                return await observe(request, dialogue.known) if has_waited else cluster
-            if time.monotonic() > until:
-                raise RequestFailed(
-                    "the meta group has no leader that reaches every running node. Nothing was changed. "
-                    "Run `symphony-doctor` to find the cause"
-                )
-            if not has_waited:
-                dialogue.tell("Waiting for the meta group to form")
-            has_waited = True
-            await asyncio.sleep(0.5)
+                return attempt.count > 1
+            if attempt.count == 1:
+                frame.dialogue.warn("Waiting for the meta group to form")
+    raise RequestFailed(
+        "the meta group has no leader that reaches every running node. Nothing was changed. "
+        "Run `symphony-doctor` to find the cause"
+    )
 
 
-async def _restore(
-    backup: Backup,
-    jwts: dict[str, Jwt],
-    selection: Selection,
-    cluster: Cluster,
-    access: RepairAccess,
-    seconds: float,
-    options: RepairOptions,
-    journal: Journal,
-    dialogue: Dialogue,
-) -> int:
+async def _situation(backup: Backup, jwts: dict[str, Jwt], frame: Frame) -> Situation:
+    access, cluster = frame.access, frame.cluster
+
     def obstacle(account: str, future: Cluster) -> str:
         if access.can(account, future):
             return ""
         keys = "--temporary-keys, or " if has_seed(trusted_signers(future), future) else ""
         return f"No credentials for its account. Use {keys}--repair-creds FILE"
 
-    endpoints, name = endpoints_of(cluster, access), backup_id(backup.manifest)
-    async with connect(endpoints, await system_user(access, cluster), seconds) as system:
+    async with _system(frame) as system:
         streams = await read_all_streams(system, [node.peer_name for node in cluster.nodes if node.is_up])
-    history, deleted = History.read(journal.entries(), name), frozenset(_deleted_accounts(cluster))
-    situation = Situation(
-        backup.manifest, jwts, cluster, {each.key: each for each in streams}, history, deleted, obstacle
-    )
+    history = History.read(frame.journal.entries(), backup_id(backup.manifest))
+    deleted = frozenset(_deleted_accounts(cluster))
+    return Situation(backup.manifest, jwts, cluster, {each.key: each for each in streams}, history, deleted, obstacle)
+
+
+async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, frame: Frame) -> int:
+    dialogue, is_dry, result = frame.dialogue, frame.options.dry_run, None
+    situation, recorder = await _situation(backup, jwts, frame), Recorder(frame.journal, backup_id(backup.manifest))
     plan = make_plan(situation, selection)
     dialogue.show(plan_lines(backup, plan))
-    if not options.dry_run and not options.yes and sys.stdin.isatty() and (words := _ask_names(plan)):
-        plan = make_plan(situation, replace(selection, confirmed=selection.confirmed | words))
+    if not is_dry and dialogue.can_ask and (words := _ask_names(plan, dialogue)):
+        selection = replace(selection, confirmed=selection.confirmed | words)
+        plan = make_plan(situation, selection)
         dialogue.show(plan_lines(backup, plan))
-    result: Result | None = None
-    keys = TemporaryKeys(access, journal, dialogue.tell, seconds, cluster_title(cluster))
-    if not options.dry_run and keys.left(cluster):
-        await keys.remove_left(cluster, endpoints)
     if not plan.changes:
-        dialogue.show(["Nothing to restore." if plan.is_complete else "Nothing was restored."])
-        if history.unfinished and plan.is_complete and not options.dry_run:
-            Recorder(journal, name, keys.name).write(
-                restore_history.RESTORE, f"Restore the backup {backup.folder.name}"
-            )
-    elif not options.dry_run and dialogue.agrees(options):
-        future = with_pushed(cluster, plan.accounts)
-        # a new connection: the first one may not have outlasted the questions
-        async with (
-            connect(endpoints, await system_user(access, cluster), seconds) as system,
-            keys.clients(future, endpoints, LOGIN_LASTS) as clients,
-        ):
-            recorder, progress = Recorder(journal, name, keys.name), _Progress(plan, dialogue.tell)
-            run = Restore(backup, plan, future, clients, system, recorder, progress.advance, set(history.begun))
-            result = await run.carry_out()
-        dialogue.show(result_lines(plan, result))
+        # the streams can be those of a restore that still runs
+        async with nullcontext() if is_dry else frame.locks.held((), frame.shells.values()):
+            dialogue.show(["Nothing to restore." if plan.is_complete else "Nothing was restored."])
+            if situation.history.unfinished and plan.is_complete and not is_dry:
+                recorder.write(restore_history.RESTORE, f"Restore the backup {backup.folder.name}")
+    elif not is_dry:
+        try:
+            async with frame.change(nodes=()):
+                situation = await _situation(backup, jwts, frame)
+                plan = _confirmed_part(plan, make_plan(situation, selection), dialogue)
+                future, progress = with_pushed(frame.cluster, plan.accounts), _Progress(plan, dialogue.warn)
+                endpoints, begun = endpoints_of(frame.cluster, frame.access), set(situation.history.begun)
+                async with _system(frame) as system, frame.keys.clients(future, endpoints, LOGIN_LASTS) as clients:
+                    run = Restore(backup, plan, future, clients, system, recorder, progress.advance, begun)
+                    result = await run.carry_out()
+            dialogue.show(result_lines(plan, result))
+        except (Declined, Outdated) as error:
+            dialogue.tell(f"{error}.")
     content = document(backup, plan, result)
-    dialogue.finish(content)
-    return 0 if content["complete"] or (options.dry_run and plan.is_complete) else 1
+    if dialogue.is_json:
+        write_json(content, dialogue.known)
+    return 0 if content["complete"] or (is_dry and plan.is_complete) else 1
+
+
+def _confirmed_part(confirmed: RestorePlan, fresh: RestorePlan, dialogue: Dialogue) -> RestorePlan:
+    """Return a new plan if it does no more than the confirmed one, and name what it leaves out. Raises ``Outdated``."""
+    pushed = {each.key for each in confirmed.accounts if each.action.changes}
+    for account in fresh.accounts:
+        if account.action.changes and account.key not in pushed:
+            raise Outdated(f"account {fresh.names.get(account.key, account.key)} has another JWT")
+    before = {each.saved.key: each.action for each in confirmed.streams}
+    for step in fresh.streams:
+        was, label = before.get(step.saved.key, Action.KEEP), fresh.label(step.saved.key)
+        if step.action is not was and (step.action is Action.REPLACE or (step.action.changes and not was.changes)):
+            raise Outdated(f"stream {label} was changed")
+        if was.changes and not step.action.changes:
+            dialogue.warn(f"Stream {label} was changed since the plan, and stays as it is")
+    return fresh
 
 
 def _deleted_accounts(cluster: Cluster) -> Iterator[str]:
@@ -227,11 +193,11 @@ def _deleted_accounts(cluster: Cluster) -> Iterator[str]:
             yield from (each.subject for each in node.server.value.deleted_accounts or ())
 
 
-def _ask_names(plan: RestorePlan) -> frozenset[str]:
+def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
     """Ask for the name of each existing stream, until an answer is empty. Return the confirmed names."""
     confirmed = set()
     for word in dict.fromkeys(each.word for each in plan.streams if each.action is Action.UNCONFIRMED):
-        answer = ask(f"Type {one_line(word)} to save and replace it, - to skip it, or nothing to skip all:  ")
+        answer = dialogue.ask(f"Type {one_line(word)} to save and replace it, - to skip it, or nothing to skip all:  ")
         if not answer:
             break
         if answer == word:
@@ -261,16 +227,10 @@ class _Progress:
         self._tell(f"{self._streams} of {plural(count, 'stream')}, {size_words(self._bytes)}{left}")
 
 
-async def restore_node(
-    backup: Backup,
-    secret: Callable[[], str],
-    shell: NodeShell,
-    options: RepairOptions,
-    journal: Journal,
-    dialogue: Dialogue,
-) -> int:
+async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShell, frame: Frame) -> int:
     """Write the configuration of the node of a shell to its directory, and return the exit status."""
-    manifest = backup.manifest
+    manifest, options, dialogue = backup.manifest, frame.options, frame.dialogue
+    frame.journal.cluster = manifest.cluster
     if manifest.identity is None:
         raise InputError(f"{backup.folder} was saved without the identity. {_other_identity(backup)}")
     node = saved_node(backup, shell.name)
@@ -280,16 +240,15 @@ async def restore_node(
     suffix = f".before-restore-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     dialogue.show(_file_lines(steps, shell, suffix))
     is_allowed = node.name in options.confirmed or all(each.state is not State.DIFFERENT for each in steps)
-    if not is_allowed and not options.dry_run and not options.yes and sys.stdin.isatty():
-        is_allowed = confirm_by_name(f"This replaces the configuration in {shell.directory}", node.name)
+    if not is_allowed and not options.dry_run:
+        is_allowed = dialogue.agrees_to_loss(f"This replaces the configuration in {shell.directory}", node.name)
     is_applied, is_needed = False, any(each.changes for each in steps)
     if not is_allowed:
         dialogue.show([f"Nothing was changed. To replace the existing files, add {confirmation(node.name)}"])
-    elif is_needed and not options.dry_run and dialogue.agrees(options):
-        journal.prepare()
-        with locked([journal.directory]):
+    elif is_needed and not options.dry_run and dialogue.agrees():
+        async with frame.change("", nodes=[shell] if await shell.exists(shell.directory) else []):
             await write_files(steps, shell, suffix)
-            Recorder(journal, backup_id(manifest), manifest.cluster).write(
+            Recorder(frame.journal, backup_id(manifest)).write(
                 restore_history.NODE, f"Restore the configuration of {node.name}", words=f"in {shell.directory}"
             )
         is_applied = True
@@ -298,7 +257,10 @@ async def restore_node(
     elif is_applied or not is_needed:
         dialogue.show(_next_lines(steps, shell, backup.folder))
     files = [{"path": shell.path(each.path), "origin": each.origin, "existing": each.state.value} for each in steps]
-    dialogue.finish({"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files})
+    if dialogue.is_json:
+        write_json(
+            {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}, dialogue.known
+        )
     return 0 if is_applied or not is_needed or (options.dry_run and is_allowed) else 1
 
 

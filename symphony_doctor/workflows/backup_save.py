@@ -6,8 +6,8 @@ import asyncio
 import secrets
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -28,12 +28,10 @@ from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accoun
 from symphony_doctor.backup.stream_copy import make_directory, write_file
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import RepairAccess, endpoints_of, log_in, missing_credentials
-from symphony_doctor.changes.lock import locked
-from symphony_doctor.changes.repair_access import repair_access_of, shells_of
-from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.dialogue import APPLY
+from symphony_doctor.changes.frame import Declined, Frame
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.output import is_screen
-from symphony_doctor.console.prompts import confirm
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedIdentity
 from symphony_doctor.jetstream.login import connect
@@ -46,9 +44,6 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
-from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.fix import cluster_title, open_journal, with_absolute_paths
-from symphony_doctor.workflows.gather import observe
 
 ACTION: Final = "backup.save"
 
@@ -75,8 +70,6 @@ class UnreachableError(DoctorError):
 class SaveRequest(Struct, frozen=True):
     """What to save, and where. ``keep`` is the number of backups to keep; ``None`` keeps all."""
 
-    request: Request
-    options: RepairOptions
     directory: Path
     encryption: Encryption | None = None
     keep: int | None = None
@@ -92,53 +85,39 @@ class _Prepared(Struct, frozen=True):
     earlier: folders.EarlierCopies
 
 
-async def save(wanted: SaveRequest, known: Secrets, tell: Callable[[str], None]) -> dict[str, Any]:
+async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
     """Back up a cluster, and return the JSON document of the result. Raises ``DoctorError``."""
-    request = replace(with_absolute_paths(wanted.request), read_logs=False, walks_paths=False)
-    wanted, directory = replace(wanted, request=request), wanted.directory
-    journal = open_journal(
-        (wanted.options.journal or journals.default_directory(request.environment)).absolute(), known
-    )
+    frame.request = replace(frame.request, read_logs=False)
+    directory, is_dry = wanted.directory, frame.options.dry_run
     try:
         if (directory / MANIFEST).exists():
             raise UsageError(f"{directory} is a backup. Specify the directory that contains it")
         if directory.exists() and not directory.is_dir():
             raise UsageError(f"{directory} is not a directory")
         started_at = datetime.now(UTC)
-        cluster = await observe(request, known)
-        access = repair_access_of(request, wanted.options, cluster)
+        cluster, access = await frame.observe(), frame.access
         _require_cluster(cluster, access)
         _require_outside(directory, cluster, access)
-        with ExitStack() as stack:
-            if not wanted.options.dry_run:
-                make_directory(directory)
-                journal.prepare()
-                stack.enter_context(locked([journal.directory, directory]))
-            prepared = await _prepare(wanted, cluster, access)
-            free = _show_plan(wanted, prepared, tell)
-            if wanted.options.dry_run:
+        if not is_dry:
+            make_directory(directory)
+        # the plan reads the earlier backups
+        async with nullcontext() if is_dry else frame.locks.held([directory]):
+            prepared = await _prepare(wanted, frame)
+            free = _show_plan(wanted, prepared, frame)
+            if is_dry:
                 return plan_document(prepared.plan, directory, free)
-            _confirm(wanted, prepared.plan)
-            keys = TemporaryKeys(access, journal, tell, request.seconds, cluster_title(cluster))
-            note = _journal_writer(journal, directory, keys.name)
-            note(journals.PLANNED, "")
-            try:
-                backup = await _write(wanted, prepared, keys, started_at, known)
-            except asyncio.CancelledError:
-                tell("Run the same command again to continue the backup.")
-                raise
-            except (DoctorError, OSError, RepairRefused) as error:
-                with suppress(DoctorError):
-                    note(journals.FAILED, str(error))
-                raise
-            note(journals.DONE if backup.manifest.is_whole else journals.FAILED, str(backup.folder))
+            # a backup must not keep the doctors of other hosts from a repair
+            async with frame.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
+                backup = await _recorded(wanted, prepared, frame, started_at)
             removed, dropped = folders.outdated(directory, wanted.keep, backup.manifest) if wanted.keep else ([], [])
             folders.remove_backups(directory, removed)
+    except Declined:
+        raise click.Abort from None
     except OSError as error:
         raise NotSavedError(f"cannot write the backup to {directory}: {reason_of(error)}") from None
     except RepairRefused as error:
         raise UnreachableError(f"cannot back up the cluster: {error}") from None
-    tell("\n".join(saved_lines(backup, removed, dropped)))
+    frame.dialogue.tell("\n".join(saved_lines(backup, removed, dropped)))
     return {**summary(backup), "removed": [str(each) for each in removed], "dropped_streams": dropped}
 
 
@@ -170,13 +149,13 @@ def _operators(cluster: Cluster) -> tuple[str, ...]:
     return tuple(sorted({each.subject for each in operators_of(cluster)}))
 
 
-async def _prepare(wanted: SaveRequest, cluster: Cluster, access: RepairAccess) -> _Prepared:
+async def _prepare(wanted: SaveRequest, frame: Frame) -> _Prepared:
+    cluster, access, shells = frame.cluster, frame.access, frame.shells
     backups, interrupted = folders.latest_backups(wanted.directory), folders.interrupted_in(wanted.directory)
     for each in backups[:1]:
         if each.manifest.operators and not {*each.manifest.operators} & {*_operators(cluster)}:
             raise UsageError(f"{each.folder} is a backup of a cluster with another operator. Use another directory")
     earlier = folders.earlier_copies(interrupted, backups)
-    shells = shells_of(wanted.request, wanted.options, cluster)
     nodes = await asyncio.gather(*(read_node_files(each, shells.get(each.name)) for each in cluster.nodes))
     plan = plan_save(cluster, access, earlier, wanted.exclude)
     plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(nodes, wanted.encryption)))
@@ -195,14 +174,14 @@ def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None
         yield f"Cannot read {first_few(each.unread, 3)} on {each.node.name}"
 
 
-def _show_plan(wanted: SaveRequest, prepared: _Prepared, tell: Callable[[str], None]) -> int:
+def _show_plan(wanted: SaveRequest, prepared: _Prepared, frame: Frame) -> int:
     """Show the plan, and return the available bytes. Raises ``NoSpaceError``."""
     plan, free = prepared.plan, usable_space(wanted.directory)
     lines = [*plan_lines(plan, wanted.directory, free, {each.key: each.name for each in prepared.cluster.accounts})]
     lines += [f"  Continue the interrupted backup {prepared.interrupted.name}"] if prepared.interrupted else []
     lines += [f"  Then remove all backups but the newest {wanted.keep}"] if wanted.keep else []
-    lines += [*warning_lines(plan.warnings), "Dry run: nothing was changed."] if wanted.options.dry_run else []
-    tell("\n".join(lines))
+    lines += [*warning_lines(plan.warnings), "Dry run: nothing was changed."] if frame.options.dry_run else []
+    frame.dialogue.tell("\n".join(lines))
     if plan.space > free:
         raise NoSpaceError(
             f"{wanted.directory} has {size_words(free)} available; the backup needs about {size_words(plan.space)}. "
@@ -211,34 +190,27 @@ def _show_plan(wanted: SaveRequest, prepared: _Prepared, tell: Callable[[str], N
     return free
 
 
-def _confirm(wanted: SaveRequest, plan: SavePlan) -> None:
-    """Ask only if the backup changes something besides its own folder."""
-    if wanted.options.yes or not (plan.temporary_keys or wanted.keep):
-        return
-    if not sys.stdin.isatty():
-        raise UsageError("not a terminal, so nothing was saved; use --yes to apply the plan")
-    if not confirm("Apply this plan?"):
-        raise click.Abort
-
-
-def _journal_writer(journal: journals.Journal, directory: Path, cluster: str) -> Callable[[str, str], None]:
-    step = f"backup-{secrets.token_hex(3)}"
-
-    def note(phase: str, words: str) -> None:
-        title, place = f"Back up the cluster to {directory}", {"directory": str(directory)}
-        entry = journals.Entry(journals.now(), step, phase, ACTION, title, str(directory), "", place)
-        journal.append(replace(entry, words=words, cluster=cluster))
-
-    return note
+async def _recorded(wanted: SaveRequest, prepared: _Prepared, frame: Frame, started_at: datetime) -> Backup:
+    step, place = f"backup-{secrets.token_hex(3)}", str(wanted.directory)
+    record = frame.journal.step(step, ACTION, f"Back up the cluster to {place}", place, directory=place)
+    record.write(journals.PLANNED)
+    try:
+        backup = await _write(wanted, prepared, frame.keys, started_at, frame.dialogue.known)
+    except asyncio.CancelledError:
+        frame.dialogue.tell("Run the same command again to continue the backup.")
+        raise
+    except (DoctorError, OSError, RepairRefused) as error:
+        with suppress(DoctorError):
+            record.write(journals.FAILED, str(error))
+        raise
+    record.write(journals.DONE if backup.manifest.is_whole else journals.FAILED, str(backup.folder))
+    return backup
 
 
 async def _write(
     wanted: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, known: Secrets
 ) -> Backup:
     cluster, plan, endpoints = prepared.cluster, prepared.plan, endpoints_of(prepared.cluster, prepared.access)
-    # before the JWTs are saved
-    if keys.left(cluster):
-        await keys.remove_left(cluster, endpoints)
     folder = folders.OpenFolder(wanted.directory, prepared.interrupted, started_at)
     system = system_account(cluster) or ""
     login = await log_in(Access(system, SUBJECTS), prepared.access, cluster, time.time(), _LASTS)

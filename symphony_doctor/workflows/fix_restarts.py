@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.frame import Frame, GateRefused
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -15,9 +16,9 @@ from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.plan import PlannedRestart
-from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.steps.earlier_commands import typed
-from symphony_doctor.workflows.restarter import Diagnoser, LeaderMover, Restarter, RestartFailed, Tell
+from symphony_doctor.workflows.restarter import Restarter, RestartFailed
 
 
 def due(
@@ -91,59 +92,41 @@ def planned_restarts(
 
 
 async def restart_nodes(
-    shells: Mapping[str, NodeShell],
+    frame: Frame,
     outcomes: tuple[Outcome, ...],
-    seen: tuple[Report, Cluster],
-    rediagnose: Diagnoser,
-    agree: Callable[[str], bool],
-    tell: Tell,
     failed_restarts: Collection[tuple[str, str]] = (),
     ignored: Collection[str] = (),
-    mover: LeaderMover | None = None,
 ) -> frozenset[str]:
-    """Start or restart the nodes that need it, and return them.
+    """Start or restart the nodes that the frame's diagnosis shows to need it, and return them. Raises ``Outdated``.
 
     After each node the cluster is diagnosed again: it must be healthy before the next one, and may not need it then.
-    ``shells`` are the nodes whose services can be controlled from here, ``seen`` the cluster after the repairs.
     """
-    report, cluster = seen
-    wanted = due(report, outcomes, failed_restarts, ignored)
-    reachable = [name for name in wanted if name in shells]
+    shells, tell = frame.shells, frame.dialogue.tell
+    wanted = due(frame.report, outcomes, failed_restarts, ignored)
+    left = [name for name in wanted if name in shells]
     if missing := [name for name in wanted if name not in shells]:
-        is_unknown = any(node.directory is None for node in cluster.nodes if node.name in missing)
+        is_unknown = any(node.directory is None for node in frame.cluster.nodes if node.name in missing)
         tell(f"Restart {listing(missing)} by hand{'. Use --node to let the doctor do this' if is_unknown else ''}")
-    if not reachable or not agree(f"Restart Symphony on {listing(reachable)}, one node at a time?"):
+    if not left or not frame.dialogue.agrees(f"Restart Symphony on {listing(left)}, one node at a time?"):
         return frozenset()
-    restarter = Restarter(lambda _: shells, rediagnose, tell, mover=mover)
-    restarter.seen = seen
-    done: set[str] = set()
     restarted: set[str] = set()
-    while left := {
-        name: each
-        for name, each in due(restarter.seen[0], outcomes, failed_restarts, ignored).items()
-        if name in shells.keys() - done
-    }:
-        name, operation = next(iter(left.items()))
-        done.add(name)
-        if why := await restarter.prepare(name, operation):
-            tell(f"{name} was not restarted: {why}")
-            continue
-        restarted.add(name)
-        before = restarter.seen
-        try:
-            await restarter.control(name, operation)
-            # a node that was down uncovers faults of those that still are: these are no reason to leave them down
-            await restarter.recover(name, before, is_up_enough=operation is Operation.START, is_repair=True)
-        except RestartFailed as error:
-            tell(f"{error}\nThe other nodes were not restarted")
-            break
+    # a lock that cannot be written must not keep a node down
+    async with frame.change("", nodes=None if Operation.RESTART in wanted.values() else ()) as change:
+        restarter = Restarter(change, Consent())
+        while turns := [
+            each for each in due(frame.report, outcomes, failed_restarts, ignored).items() if each[0] in left
+        ]:
+            name, operation = turns[0]
+            left.remove(name)
+            try:
+                before = await restarter.control(shells[name], operation)
+                # a node that was down uncovers faults of those that still are: these are no reason to leave them down
+                await restarter.recover(name, before, is_up_enough=operation is Operation.START, is_repair=True)
+            except GateRefused as error:
+                tell(str(error))
+                continue
+            except RestartFailed as error:
+                tell(f"{error}\nThe other nodes were not restarted")
+                left.clear()
+            restarted.add(name)
     return frozenset(restarted)
-
-
-async def caught_up(rediagnose: Diagnoser, name: str) -> bool:
-    """Wait until a node that was restarted is healthy, for some minutes at most; tell whether it is."""
-    restarter = Restarter(lambda _: {}, rediagnose, lambda _: None)
-    try:
-        return await restarter.recover(name, await restarter.diagnose(), is_repair=True)
-    except RestartFailed:
-        return False

@@ -33,9 +33,13 @@ def open_frame(
 ) -> Frame:
     """Return the frame of a command. ``problems`` name the plugins that were not loaded; see also ``Dialogue``."""
     dialogue = Dialogue(new_secrets() if known is None else known, options.yes, is_json, needs_terminal)
-    # the journal must mean the same files from any working directory
+    return Frame(with_absolute_paths(request), options, dialogue, _Live(dialogue.known, problems), checks)
+
+
+def with_absolute_paths(request: Request) -> Request:
+    """Return the request with absolute paths: the journal must mean the same files from any working directory."""
     directories = tuple(replace(each, directory=each.directory.absolute()) for each in request.directories)
-    return Frame(replace(request, directories=directories), options, dialogue, _Live(dialogue.known, problems), checks)
+    return replace(request, directories=directories)
 
 
 class _Live(Struct, frozen=True):
@@ -45,8 +49,10 @@ class _Live(Struct, frozen=True):
     async def observe(self, request: Request) -> Cluster:
         return await observe(await _present(request), self.known)
 
-    async def diagnose(self, request: Request, checks: Sequence[Check]) -> Diagnosis:
-        return await diagnose_with_snapshot(await _present(request), checks, self.known, problems=self.problems)
+    async def diagnose(self, request: Request, checks: Sequence[Check], wait: float) -> Diagnosis:
+        return await diagnose_with_snapshot(
+            await _present(request), checks, self.known, problems=self.problems, wait=wait
+        )
 
 
 async def _present(request: Request) -> Request:

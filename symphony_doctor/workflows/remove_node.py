@@ -6,9 +6,8 @@ Every phase is planned again from the cluster, so a further call continues where
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -16,21 +15,18 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.access import RepairAccess, missing_credentials
-from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.access import missing_credentials
+from symphony_doctor.changes.dialogue import APPLY
+from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
-from symphony_doctor.changes.remote_lock import locked_remotely
 from symphony_doctor.changes.removal_journal import RemovalJournal
-from symphony_doctor.changes.repair_access import repair_access_of, shells_of
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.retirement import retire
-from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.polling import poll
 from symphony_doctor.remedies.actions import config, meta
 from symphony_doctor.remedies.step_io import StepIO
 from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text, restore_advice
@@ -47,13 +43,8 @@ from symphony_doctor.safety.removal import (
     is_known,
     plan_removal,
 )
-from symphony_doctor.workflows.fix import RepairSetting, cluster_title, journal_of, restarter_of
-from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.remove_node_streams import FAILURES, StreamWork
 from symphony_doctor.workflows.restarter import Phase, Restarter
-
-Agree = Callable[[str, str], bool]
-"""Asks a question. If the second argument is not empty, the answer must be that name."""
 
 _SETTLES: Final = 120.0
 """Seconds in which the cluster must follow a change."""
@@ -72,24 +63,14 @@ class NoEvidence(DoctorError):  # noqa: N818 - named by what it is
 
 
 class NodeRemoval:
-    """One call of `remove-node`. ``tell`` gets the plan and the progress, and must mask secrets."""
+    """One call of `remove-node`."""
 
-    _cluster: Cluster
     _book: RemovalJournal
+    _change: Change
 
-    def __init__(
-        self,
-        name: str,
-        setting: RepairSetting,
-        options: RepairOptions,
-        tell: Callable[[str], None],
-        agree: Agree,
-        *,
-        allows_pause: bool,
-    ) -> None:
-        self._consent = Consent(pauses=allows_pause)
-        self._name, self._setting, self._options, self._tell, self._agree = name, setting, options, tell, agree
-        self._journal = journal_of(options, setting)
+    def __init__(self, name: str, frame: Frame, consent: Consent) -> None:
+        self._name, self._frame, self._consent = name, frame, consent
+        self._options, self._tell = frame.options, frame.dialogue.tell
         self._addresses: set[str] = set()
         self._advice: list[str] = []
         self._records: tuple[Record, ...] = ()
@@ -113,16 +94,18 @@ class NodeRemoval:
             return Result(self._name, Status.REFUSED, removal, problems)
         if self._options.dry_run:
             return Result(self._name, Status.PLANNED, removal, advice=tuple(self._advice))
-        if problems := self._confirm(removal):
-            return Result(self._name, Status.REFUSED, removal, problems)
-        async with self._locked():
-            try:
-                problems = await self._carry_out()
-            except FAILURES as error:
-                problems = tuple(str(error).splitlines())
-            except asyncio.CancelledError:
-                self._tell("The same command continues the removal.")
-                raise
+        try:
+            async with self._frame.change(self._question(removal)) as self._change:
+                try:
+                    problems = await self._carry_out()
+                except FAILURES as error:
+                    problems = tuple(str(error).splitlines())
+                except asyncio.CancelledError:
+                    self._tell("The same command continues the removal.")
+                    raise
+        except (Declined, Outdated, RepairRefused) as error:
+            why = "The plan was not confirmed." if isinstance(error, Declined) else str(error)
+            return Result(self._name, Status.REFUSED, removal, tuple(why.splitlines()))
         if problems:
             return Result(self._name, Status.UNFINISHED, removal, problems, tuple(self._advice) if self._is_out else ())
         compared = sum(len(each.streams) for each in self._records)
@@ -130,13 +113,13 @@ class NodeRemoval:
 
     async def _survey(self) -> None:
         """Observe the cluster, and leave out the directories of nodes that were removed earlier."""
-        cluster, name = await self._observe(), self._name
+        cluster, name = await self._frame.observe(), self._name
         system = system_account(cluster)
         if not any(each.is_up for each in cluster.nodes):
             raise NoEvidence("Could not connect to any node. Use `symphony-doctor run` to find out why")
-        if system is None or not self._access.has_key(system, cluster):
+        if system is None or not self._frame.access.has_key(system, cluster):
             raise NoEvidence(f"Cannot see all streams: {missing_credentials(system or '', cluster)}")
-        self._book = RemovalJournal(self._journal, name, system, cluster_title(cluster))
+        self._book = RemovalJournal(self._frame.journal, name, system)
         if not (is_known(cluster, name) or self._book.is_continued):
             raise UsageError(f"The cluster has no node {name}. Its nodes: {join_names(n.name for n in cluster.nodes)}")
         node, former = find_node(cluster, name, self._book.progress.addresses), former_nodes(cluster)
@@ -150,75 +133,47 @@ class NodeRemoval:
         await self._leave_out({each.directory for each in former})
 
     async def _leave_out(self, places: set[str | None]) -> None:
-        request = self._setting.request
+        request = self._frame.request
         kept = tuple(each for each in request.directories if each.place not in places)
         # the operator may work on the removed node, whose directory then is the only way to the others
         if kept and kept != request.directories:
-            self._setting = replace(self._setting, request=replace(request, directories=kept))
-            await self._observe()
-
-    async def _observe(self) -> Cluster:
-        self._cluster = await observe(self._setting.request, self._setting.known)
-        return self._cluster
+            self._frame.request = replace(request, directories=kept)
+            await self._frame.observe()
 
     async def _plan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
         """Plan from the last observation, and from new ones during an election or ``until`` a change shows.
 
         Raises ``RepairRefused``.
         """
-        end, is_told = time.monotonic() + _SETTLES, False
-        while True:
-            has_access = partial(self._access.can, cluster=self._cluster)
-            found = plan_removal(self._cluster, self._name, has_access, self._addresses)
-            is_over = time.monotonic() > end
-            if isinstance(found, Removal) and (until(found) or is_over):
+        reason = ""
+        async for attempt in poll(_SETTLES, 1):
+            cluster = await self._frame.observe() if attempt.count > 1 else self._cluster
+            found = plan_removal(cluster, self._name, partial(self._frame.access.can, cluster=cluster), self._addresses)
+            if isinstance(found, Removal) and (until(found) or attempt.is_over):
                 self._addresses.update(found.addresses)
                 return replace(found, doubts=()) if self._book.progress.is_emptied else found
-            if isinstance(found, Refusal) and (is_over or not isinstance(found, Unready)):
-                raise RepairRefused(found.reason)
-            if isinstance(found, Refusal) and not is_told:
-                is_told = True
-                self._tell(f"Waiting up to {_SETTLES:g} s: {found.reason.partition('. `')[0]}")
-            await asyncio.sleep(1)
-            await self._observe()
+            if isinstance(found, Refusal):
+                if not isinstance(found, Unready):
+                    raise RepairRefused(found.reason)
+                if not reason:
+                    self._tell(f"Waiting up to {_SETTLES:g} s: {found.reason.partition('. `')[0]}")
+                reason = found.reason
+        raise RepairRefused(reason)
 
     async def _replan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
-        await self._observe()
+        await self._frame.observe()
         return await self._plan(until=until)
 
     @property
-    def _access(self) -> RepairAccess:
-        return repair_access_of(self._setting.request, self._options, self._cluster)
-
-    @property
-    def _shells(self) -> dict[str, NodeShell]:
-        return shells_of(self._setting.request, self._options, self._cluster)
+    def _cluster(self) -> Cluster:
+        return self._frame.cluster
 
     def _controls(self, removal: Removal) -> dict[str, NodeShell]:
         """Return the nodes that the doctor can stop. A StatefulSet would start the pod of the removed one again."""
-        return {name: each for name, each in self._shells.items() if name != removal.node or each.pod is None}
+        return {name: each for name, each in self._frame.shells.items() if name != removal.node or each.pod is None}
 
     def _work(self, removal: Removal) -> StreamWork:
-        return StreamWork(removal, self._cluster, self._keys)
-
-    @property
-    def _keys(self) -> TemporaryKeys:
-        seconds = self._setting.request.seconds
-        return TemporaryKeys(self._access, self._journal, self._tell, seconds, cluster_title(self._cluster))
-
-    def _restarter(self) -> Restarter:
-        restarter = restarter_of(self._setting, self._options, self._tell)
-        restarter.consent = self._consent
-        return restarter
-
-    @asynccontextmanager
-    async def _locked(self) -> AsyncIterator[None]:
-        """Hold the locks of the journal and of the nodes that are up: the host of another may be gone."""
-        access, up = self._access, {each.name for each in self._cluster.nodes if each.is_up}
-        self._journal.prepare()
-        async with locked_remotely([each for name, each in access.remote.items() if name in up]):
-            with locked([self._journal.directory, *(each for name, each in access.directories.items() if name in up)]):
-                yield
+        return StreamWork(removal, self._cluster, self._frame.keys)
 
     async def _start_interrupted(self) -> None:
         """Finish the restart of a remaining node, if the last call ended in the middle of it."""
@@ -226,22 +181,23 @@ class NodeRemoval:
         node = self._cluster.node(name)
         if node is None or self._options.dry_run:
             return
-        if not node.is_up and not self._agree(f"The last call has stopped {name}. Start it?", ""):
-            return
-        async with self._locked():
-            await self._restarter().in_turn([name], begun=[name])
-            self._book.update(f"{name} is up again", restarting="")
-        await self._observe()
+        with suppress(Declined):
+            async with self._frame.change(
+                "" if node.is_up else f"The last call has stopped {name}. Start it?"
+            ) as change:
+                await Restarter(change, self._consent).in_turn([name], begun=[name])
+                self._book.update(f"{name} is up again", restarting="")
+        await self._frame.observe()
 
     def _preflight(self, removal: Removal) -> Iterator[str]:
         """Yield what would keep the plan from being completed."""
-        cluster, access = self._cluster, self._access
+        cluster, access = self._cluster, self._frame.access
         accounts = dict.fromkeys(each.account for each in removal.streams if each.changes)
         if lacking := [each for each in accounts if not access.can(each, cluster)]:
             more = f" ({plural(len(lacking), 'account')} in all)" if len(lacking) > 1 else ""
             yield f"Cannot change streams{more}: {missing_credentials(lacking[0], cluster)}"
         few = [each.name for each in removal.streams if each.why_few]
-        if few and not self._consent.pauses and not self._shells.keys().isdisjoint(removal.restarts):
+        if few and not self._consent.pauses and not self._frame.shells.keys().isdisjoint(removal.restarts):
             yield f"These streams would pause while their node restarts: {first_few(few, 3)}."
             hint = "" if all(access.can(s.account, cluster) for s in removal.streams) else "--temporary-keys, or "
             yield f"Use {hint}--allow-pause to accept this."
@@ -254,19 +210,19 @@ class NodeRemoval:
                 f"{name} cannot be stopped: {e.sentence}" for e in gate.objections((name,)) if e.ground not in later
             )
 
-    def _confirm(self, removal: Removal) -> tuple[str, ...]:
-        """Ask for the plan, and by name for a loss. Return why it is not confirmed."""
+    def _question(self, removal: Removal) -> str:
+        """Ask by name for a loss, and return the question that is left. Raises ``RepairRefused``."""
         name = self._name
         if removal.lost or removal.doubts:
-            if name not in self._options.confirmed and not self._agree(f"Remove {name} and lose this data", name):
-                return (
-                    f"To keep this data, start {name} and run the command again.",
-                    f"If {name} is permanently lost, confirm the loss with {confirmation(name)}",
-                )
             self._accepted = frozenset(removal.lost)
-            if name not in self._options.confirmed:
-                return ()
-        return () if self._agree("Apply this plan?", "") else ("The plan was not confirmed.",)
+        if self._accepted is None or name in self._options.confirmed:
+            return APPLY
+        if self._frame.dialogue.agrees_to_loss(f"Remove {name} and lose this data", name):
+            return ""
+        raise RepairRefused(
+            f"To keep this data, start {name} and run the command again.\n"
+            f"If {name} is permanently lost, confirm the loss with {confirmation(name)}"
+        )
 
     async def _carry_out(self) -> tuple[str, ...]:
         """Run the phases that are left. Return what the operator must do before the removal is complete."""
@@ -274,8 +230,6 @@ class NodeRemoval:
         # a node that has run again can have new data
         is_emptied = self._book.progress.is_emptied and not removal.is_up
         self._book.update("begun", addresses=removal.addresses, is_emptied=is_emptied)
-        if self._keys.left(self._cluster):
-            await self._keys.remove_left(self._cluster, self._work(removal).endpoints)
         await self._record(removal)
         if removal.is_up:
             removal = await self._empty(removal)
@@ -336,17 +290,16 @@ class NodeRemoval:
         return removal
 
     async def _stop(self, removal: Removal) -> Removal:
-        name, restarter = removal.node, self._restarter()
-        await restarter.diagnose()
-        if why := await restarter.prepare(name, Operation.STOP):
-            raise RepairRefused(f"{name} was not stopped: {why}")
-        for each in lost_with(restarter.cluster, Operation.REMOVE, (name,)) if removal.is_peer else ():
-            why = f"only it has {each.words}" if isinstance(each, OnlyCopy) else f"unknown: {each.missing.why}"
-            raise RepairRefused(f"{name} was not stopped: {why}")
-        self._book.update(f"stop {name}", is_emptied=True)
-        await restarter.control(name, Operation.STOP)
-        await self._observe()
-        removal = await self._plan(lambda found: not found.is_up)
+        name = removal.node
+
+        def before_stop(*_: object) -> None:
+            for each in lost_with(self._cluster, Operation.REMOVE, (name,)) if removal.is_peer else ():
+                why = f"only it has {each.words}" if isinstance(each, OnlyCopy) else f"unknown: {each.missing.why}"
+                raise RepairRefused(f"{name} was not stopped: {why}")
+            self._book.update(f"stop {name}", is_emptied=True)
+
+        await Restarter(self._change, self._consent, note=before_stop).control(self._frame.shells[name], Operation.STOP)
+        removal = await self._replan(lambda found: not found.is_up)
         if removal.is_up:
             raise RepairFailed(f"{name} is still up. Specify the command that stops it with --service")
         return removal
@@ -369,21 +322,20 @@ class NodeRemoval:
             async with self._work(removal).system(step.access.publish if step.access else ()) as client:
                 await self._until_removed(step, client)
         self._is_out = True
-        self._advice += restore_advice(removal, str(self._setting.request.backups or "DIR"))
+        self._advice += restore_advice(removal, str(self._frame.request.backups or "DIR"))
         await self._leave_out({node.directory} if node is not None else set())
         return await self._replan(lambda found: not found.is_peer)
 
     async def _until_removed(self, step: Step, client: Client) -> None:
         """Apply the step until it works: the meta leader notices the stop only after some seconds."""
-        end = time.monotonic() + _SETTLES
-        while True:
+        async for attempt in poll(_SETTLES):
             try:
                 await self._apply(meta.remove_peer, step, client)
             except FAILURES:
                 # the response can get lost
                 if not (await self._replan()).is_peer:
                     return
-                if time.monotonic() > end:
+                if attempt.is_over:
                     raise
             else:
                 return
@@ -392,7 +344,7 @@ class NodeRemoval:
         """Keep the node from starting again, or tell the operator to do so."""
         name, shell = removal.node, self._controls(removal).get(removal.node)
         try:
-            done = await retire(shell) if shell is not None else ""
+            done = await self._change.retire(shell) if shell is not None else ""
         except NodeFailed as error:
             done = ""
             self._tell(str(error))
@@ -403,22 +355,9 @@ class NodeRemoval:
 
     async def _apply(self, action: Action, step: Step, client: Client | None = None) -> str:
         """Apply one step of an action of `fix`, with its entries in the journal."""
-        access, number = self._access, self._book.next_step()
-
-        def record(before: Mapping[str, object]) -> None:
-            self._book.note(number, journals.BEGAN, step, before=before)
-
-        action_io = StepIO(
-            client,
-            record=record,
-            copy=self._journal.keep,
-            folders=[*access.directories.values(), self._journal.directory],
-            mark=number,
-            seconds=self._setting.request.seconds,
-            remote=access.remote.values(),
-        )
-        words = await action.apply(step, action_io)
-        self._book.note(number, journals.DONE, step, words)
+        record = self._book.step(step)
+        words = await action.apply(step, StepIO(client, self._change, self._frame.access, record))
+        record.write(journals.DONE, words)
         return words
 
     async def _edit_routes(self, removal: Removal) -> list[str]:
@@ -429,7 +368,7 @@ class NodeRemoval:
             change = {"file": "nats.config", "key": "cluster.routes", "operation": "remove", "value": address}
             steps = config.set_key.plan({**change, "nodes": name}, self._cluster)
             try:
-                if isinstance(steps, Refusal) or not self._access.has_files(name):
+                if isinstance(steps, Refusal) or not self._frame.access.has_files(name):
                     raise RepairRefused(steps.reason if isinstance(steps, Refusal) else "its files cannot be reached")
                 for step in steps:
                     await self._apply(config.set_key, step)
@@ -449,19 +388,18 @@ class NodeRemoval:
             for each in gate.objections((name,))
             if each.ground is Ground.MEMORY
         }
-        names = [each for each in removal.restarts if each in self._shells and each not in {*unedited, *losing}]
+        names = [each for each in removal.restarts if each in self._frame.shells and each not in {*unedited, *losing}]
         if names:
-            restarter = self._restarter()
 
             def note(name: str, phase: Phase) -> None:
                 self._book.update(f"restart of {name}: {phase}", restarting="" if phase is Phase.DONE else name)
 
-            restarter.note = note
-            await restarter.in_turn(names)
+            await self._frame.diagnose()
+            await Restarter(self._change, self._consent, note=note).in_turn(names)
             await self._compare()
         left = [*losing.values()]
         if others := [each for each in removal.restarts if each not in {*names, *losing}]:
             left.append(f"Restart {join_names(others)}, one at a time, after the route is out of nats.config.")
-        if not self._shells.keys() >= {*others}:
+        if not self._frame.shells.keys() >= {*others}:
             left.append("The doctor does this if you use --ssh, or run the command on each of these hosts.")
         return left

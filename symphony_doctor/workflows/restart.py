@@ -3,25 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
-from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.journal import Journal
+from symphony_doctor.changes.frame import Change, Declined, Frame, GateRefused, Outdated
 from symphony_doctor.changes.leaders import meta_leader
-from symphony_doctor.changes.lock import locked
 from symphony_doctor.changes.node_shell import NodeShell
-from symphony_doctor.changes.remote_lock import locked_remotely
-from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
+from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.evidence import Seen
@@ -30,12 +26,11 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import server_id
-from symphony_doctor.workflows.fix import RepairSetting, cluster_title, journal_of, remove_left_keys, restarter_of
-from symphony_doctor.workflows.restarter import Phase, RestartFailed, Tell, in_order, operation_for
+from symphony_doctor.workflows.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
 
 FAILED, INCOMPLETE = 1, 3
 
-_ELECTIONS: Final = 60.0
+_ELECTIONS: Final = 2 * timing.ELECTION
 """Seconds for which the gate waits for leaders: a refusal halfway costs more than the wait."""
 
 _MOST_LOSSES: Final = 20
@@ -87,30 +82,18 @@ class Result(Struct):
 
 
 class RollingRestart:
-    """One call of ``restart``. ``agrees`` confirms the plan, ``agrees_to_loss`` the loss of a node's memory."""
+    """One call of ``restart``."""
 
-    def __init__(
-        self,
-        setting: RepairSetting,
-        repair_options: RepairOptions,
-        options: RestartOptions,
-        tell: Tell,
-        agrees: Callable[[str], bool],
-        agrees_to_loss: Callable[[str], bool],
-    ) -> None:
-        self._setting, self._repair_options, self._options = setting, repair_options, options
-        self._tell, self._agrees, self._agrees_to_loss = tell, agrees, agrees_to_loss
-        self._journal = journal_of(repair_options, setting)
-        self._restarter = restarter_of(setting, repair_options, tell)
-        self._restarter.consent, self._restarter.within = options.consent, options.within
-        self._restarter.elections = min(options.within, _ELECTIONS)
+    def __init__(self, frame: Frame, options: RestartOptions) -> None:
+        self._frame, self._options, self._tell = frame, options, frame.dialogue.tell
+        frame.elections = min(options.within, _ELECTIONS)
         self._nodes: dict[str, NodeResult] = {}
 
     async def run(self) -> Result:
         """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
-        restarter, options = self._restarter, self._options
-        _, cluster = await restarter.diagnose()
-        shells = restarter.shells(cluster)
+        frame, options = self._frame, self._options
+        _, cluster = await frame.diagnose()
+        shells = frame.shells
         names = _chosen(cluster, shells, options)
         record = self._record(cluster, names)
         begun = {name for name in names if _has_begun(record, cluster, name, options.command)}
@@ -126,26 +109,23 @@ class RollingRestart:
         self._show(shells, objections, self._notes(record, begun - done))
         if refusal := self._refusal(objections):
             return self._result(FAILED, f"{refusal}Nothing was changed.")
-        if self._repair_options.dry_run:
+        if self._frame.options.dry_run:
             return self._result(0, "Dry run: nothing was changed.")
-        if not self._confirmed(objections):
+        consent = self._with_losses(objections)
+        if self._in_state(State.REFUSED):
             return self._result(FAILED, "Nothing was changed.")
-        self._journal.prepare()
-        await remove_left_keys(self._setting, self._repair_options, cluster, self._tell)
-        async with _locked(self._journal, (each for each in shells.values() if _is_up(cluster, each.name))):
-            if self._record(cluster, names).last != record.last:
-                raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
-            return await self._restart(record, left, begun)
+        try:
+            async with frame.change() as change:
+                if self._record(cluster, names).last != record.last:
+                    raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
+                return await self._restart(change, consent, record, left, begun)
+        except (Declined, Outdated) as error:
+            return self._result(FAILED, f"{error}.")
 
     def _record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
+        options, identity = self._options, system_account(cluster) or cluster.name
         return open_record(
-            self._journal,
-            names,
-            self._options.command,
-            cluster=cluster_title(cluster),
-            identity=system_account(cluster) or cluster.name,
-            now=time.time(),
-            resumes=self._options.resumes,
+            self._frame.journal, names, options.command, identity=identity, now=time.time(), resumes=options.resumes
         )
 
     async def _objections(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
@@ -153,30 +133,30 @@ class RollingRestart:
 
         While an earlier node is down or catches up, only the losses of the later ones can be known.
         """
-        restarter, found = self._restarter, dict[str, tuple[Objection, ...]]()
+        found = dict[str, tuple[Objection, ...]]()
         is_whole = True
         for name in names:
-            node = restarter.cluster.node(name) or Node(name)
+            node = self._frame.cluster.node(name) or Node(name)
             operation = operation_for(node, "" if name in begun else self._options.command)
             if name in begun and node.is_up:
                 found[name] = ()
             else:
                 if is_whole:
-                    await restarter.gate(name, operation)
-                every = Gate(restarter.cluster).objections((name,), operation)
+                    await self._frame.objections((name,), operation, self._options.consent)
+                every = Gate(self._frame.cluster).objections((name,), operation)
                 found[name] = tuple(each for each in every if is_whole or each.ground is Ground.MEMORY)
             is_whole &= node.is_up and name not in begun
         return found
 
     def _open(self, consent: Consent, name: str, objections: Iterable[Objection]) -> list[Objection]:
-        stop = Gate(self._restarter.cluster).stopping((name,))
+        stop = Gate(self._frame.cluster).stopping((name,))
         return [each for each in objections if not consent.covers(each, stop)]
 
     def _show(
         self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], notes: Iterable[str]
     ) -> None:
         shown: set[Objection] = set()
-        cluster = self._restarter.cluster
+        cluster = self._frame.cluster
         leader, lines = meta_leader(cluster), [f"Restart {plural(len(objections), 'node')}, one at a time:"]
         for at, (name, found) in enumerate(objections.items(), 1):
             roles = ["meta leader"] * (name == leader) + ["down"] * (not _is_up(cluster, name))
@@ -193,7 +173,7 @@ class RollingRestart:
         self._tell("\n".join((*lines, *(line for each in notes for line in wrapped(one_line(each))))))
 
     def _notes(self, record: RestartRecord, begun: set[str]) -> Iterator[str]:
-        cluster = self._restarter.cluster
+        cluster = self._frame.cluster
         if skipped := self._in_state(State.SKIPPED):
             at = max(record.last[name].at for name in skipped)
             yield f"An earlier call has restarted {listing(skipped)} ({at}). Use --no-resume to repeat that."
@@ -219,37 +199,37 @@ class RollingRestart:
                 if not self._open(replace(given, pauses=True), name, (each,)):
                     lines["Scale the streams and consumers above to 3 replicas, or use --allow-pause."] = None
                 elif not self._open(replace(given, unknown=True), name, (each,)):
-                    lines[_CREDENTIALS if _is_blind(self._restarter.cluster) else _DIAGNOSE] = None
+                    lines[_CREDENTIALS if _is_blind(self._frame.cluster) else _DIAGNOSE] = None
                     lines["Or use --allow-unknown: streams may then pause, or lose data in memory."] = None
                 elif each.advice:
                     lines[f"{each.advice}."] = None
         refused = self._in_state(State.REFUSED)
         return "\n".join((f"{listing(refused)} must not be restarted now.", *lines, "")) if refused else ""
 
-    def _confirmed(self, objections: Mapping[str, Sequence[Objection]]) -> bool:
+    def _with_losses(self, objections: Mapping[str, Sequence[Objection]]) -> Consent:
+        """Ask for the name of each node that loses data, and mark it as refused without that."""
         consent = self._options.consent
         for name, found in objections.items():
             if self._open(consent, name, found):
-                if not self._agrees_to_loss(name):
+                if not self._frame.dialogue.agrees_to_loss(f"Lose this data on {name}", name):
                     self._nodes[name].state = State.REFUSED
                     self._tell(f"The restart of {name} loses data. To confirm it, use {confirmation(name)}")
                 consent = replace(consent, losses=consent.losses | {name})
-        self._restarter.consent = consent
-        return not self._in_state(State.REFUSED) and self._agrees("Apply this plan?")
+        return consent
 
-    async def _restart(self, record: RestartRecord, left: Sequence[str], begun: set[str]) -> Result:
-        restarter = self._restarter
-
+    async def _restart(
+        self, change: Change, consent: Consent, record: RestartRecord, left: Sequence[str], begun: set[str]
+    ) -> Result:
         def note(name: str, phase: Phase) -> None:
-            record.note(name, phase, server_id(restarter.cluster, name) if phase is Phase.STOPPING else "")
+            record.note(name, phase, server_id(self._frame.cluster, name) if phase is Phase.STOPPING else "")
             if phase is Phase.DONE:
                 self._nodes[name].state = State.RESTARTED
 
-        restarter.note = note
+        restarter = Restarter(change, consent, self._options.within, note)
         record.begin(left)
         try:
             await restarter.in_turn(left, self._options.command, begun=begun)
-        except RestartFailed as error:
+        except (GateRefused, RestartFailed) as error:
             self._nodes[restarter.current].state = State.FAILED
             record.fail(restarter.current, str(error))
             rest = self._in_state(State.PLANNED)
@@ -258,7 +238,7 @@ class RollingRestart:
         return self._summary()
 
     def _summary(self) -> Result:
-        cluster, restarted = self._restarter.cluster, self._in_state(State.RESTARTED)
+        cluster, restarted = self._frame.cluster, self._in_state(State.RESTARTED)
         versions = sorted({version for node in cluster.nodes if (version := _version(cluster, node.name))})
         text = f"Restarted {listing(restarted)}." + (f" The servers run {listing(versions)}." if versions else "")
         if unreachable := self._in_state(State.UNREACHABLE):
@@ -270,8 +250,8 @@ class RollingRestart:
 
     def _result(self, status: int, message: str) -> Result:
         for name, each in self._nodes.items():
-            each.version = _version(self._restarter.cluster, name)
-        return Result(status, self._repair_options.dry_run, message, list(self._nodes.values()))
+            each.version = _version(self._frame.cluster, name)
+        return Result(status, self._frame.options.dry_run, message, list(self._nodes.values()))
 
 
 def _chosen(cluster: Cluster, shells: Mapping[str, NodeShell], options: RestartOptions) -> list[str]:
@@ -337,13 +317,3 @@ def _is_up(cluster: Cluster, name: str) -> bool:
 def _version(cluster: Cluster, name: str) -> str | None:
     node = cluster.node(name)
     return node.version.value if node is not None and node.is_up and isinstance(node.version, Seen) else None
-
-
-@asynccontextmanager
-async def _locked(journal: Journal, shells: Iterable[NodeShell]) -> AsyncIterator[None]:
-    """Lock the nodes that are up, also those that stay up: a second doctor must not stop one meanwhile."""
-    every = list(shells)
-    here = (Path(each.directory) for each in every if each.place.host is None)
-    with locked([journal.directory, *here]):
-        async with locked_remotely(each for each in every if each.place.host is not None):
-            yield

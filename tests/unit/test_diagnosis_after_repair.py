@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 
 import pytest
 
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.testing import healthy
 from symphony_doctor.workflows import fix as repair
+from tests.support.frames import MadeFrame
+from tests.support.virtual_time import run
 
 
 @pytest.mark.parametrize(
@@ -16,15 +18,14 @@ from symphony_doctor.workflows import fix as repair
     [("old", False, 1), ("old", True, 2), ("new", False, 2), (None, False, 2)],
     ids=["symptom of a known cause", "after a restart", "symptom of a new cause", "new cause"],
 )
-def test_a_new_error_is_awaited_unless_a_known_cause_explains_it(monkeypatch, cause, has_restarted, diagnoses):
+def test_a_new_error_is_awaited_unless_a_known_cause_explains_it(tmp_path, cause, has_restarted, diagnoses):
     error = SimpleNamespace(id="error", severity=Severity.ERROR, cause=cause)
     taken = []
 
-    async def rediagnose(*_):
+    def rediagnose():
         taken.append(SimpleNamespace(findings=[] if taken else [error], is_unproven=False))
-        return taken[-1], None
+        return taken[-1], healthy()
 
-    monkeypatch.setattr(repair, "_rediagnose", rediagnose)
-    monkeypatch.setattr(repair, "pause_after", lambda *_: 0)
-    asyncio.run(repair._settled(None, (), (), {"old"}, is_electing=has_restarted))
+    frame = MadeFrame(tmp_path, look=rediagnose)
+    assert run(frame.wait_for(lambda report: repair.has_settled(report, {"old"}, is_electing=has_restarted), 20))
     assert len(taken) == diagnoses

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
@@ -24,14 +23,15 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports.plan import PlannedRestart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.prediction import Prediction
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed, with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows.fix import RepairSetting, diagnose_and_repair
+from symphony_doctor.workflows.fix import diagnose_and_repair
 from symphony_doctor.workflows.fix_restarts import due, obstacle, planned_restarts, restart_nodes
+from symphony_doctor.workflows.frames import open_frame
+from tests.support.frames import NO_FINDINGS, MadeFrame
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), "node1", operation=Operation.RESTART)
@@ -121,18 +121,15 @@ def test_a_rehearsal_lists_the_restarts_in_their_order_with_the_commands_and_the
 @pytest.mark.parametrize("agreed", [True, False])
 def test_nothing_is_restarted_without_agreement(agreed: bool, tmp_path: Path) -> None:  # noqa: FBT001
     cluster, ran = healthy(3), tmp_path / "ran"
-    healthy_report = diagnose((), cluster)
-    said: list[str] = []
     seen = (report((RESTART,)), cluster)
-
-    async def rediagnose() -> tuple[Report, Cluster]:
-        return healthy_report, cluster
-
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
-    done = asyncio.run(restart_nodes({"node1": shell}, (), seen, rediagnose, lambda _: agreed, said.append))
+    frame = MadeFrame(
+        tmp_path, seen, lambda: (NO_FINDINGS, cluster) if ran.exists() else seen, shells=[shell], yes=agreed
+    )
+    done = asyncio.run(restart_nodes(frame, ()))
     assert done == ({"node1"} if agreed else set())
     assert (ran.read_text().split() if ran.exists() else []) == (["stop", "start"] if agreed else [])
-    assert said == (["node1: restart ...", "node1: healthy"] if agreed else [])
+    assert (frame.said[-2:] == ["node1: restart ...", "node1: healthy"]) == agreed
 
 
 def test_an_election_is_waited_for(tmp_path: Path) -> None:
@@ -142,13 +139,11 @@ def test_an_election_is_waited_for(tmp_path: Path) -> None:
     electing = replace(first, jetstream=Missing.of(Reason.STREAM_LEADER_CHANGED, "JSZ", name="KV_a"))
     seen = (report((RESTART,)), replace(cluster, nodes=(electing, *others)))
 
-    async def rediagnose() -> tuple[Report, Cluster]:
-        return seen[0] if not ran.exists() else diagnose((), cluster), cluster
-
-    ran, said = tmp_path / "ran", list[str]()
+    ran, looks = tmp_path / "ran", iter([seen])
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
-    asyncio.run(restart_nodes({"node1": shell}, (), seen, rediagnose, lambda _: True, said.append))
-    assert said == ["node1: restart ...", "node1: healthy"]
+    frame = MadeFrame(tmp_path, seen, lambda: next(looks, (NO_FINDINGS, cluster)), shells=[shell])
+    asyncio.run(restart_nodes(frame, ()))
+    assert frame.said[-2:] == ["node1: restart ...", "node1: healthy"]
 
 
 def test_a_node_without_routes_is_restarted_though_it_has_single_copies() -> None:
@@ -220,9 +215,8 @@ def test_a_healthy_cluster_is_diagnosed_once(monkeypatch: pytest.MonkeyPatch, tm
         return healthy(3)
 
     monkeypatch.setattr("symphony_doctor.workflows.diagnose.cluster_of", cluster_of)
-    setting = RepairSetting(Request(), (), Secrets(bytes(16)))
     options = RepairOptions(yes=True, restart=True, journal=tmp_path)
-    report, has_failed = asyncio.run(diagnose_and_repair(setting, options, (), (), 0.0, lambda _: None))
+    report, has_failed = asyncio.run(diagnose_and_repair(open_frame(Request(), options), ()))
     assert report.roots == ()
     assert not has_failed
     assert len(reports) == 1

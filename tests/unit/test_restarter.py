@@ -8,17 +8,15 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
+from symphony_doctor.changes.frame import Change
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restart_record import VALID, RestartRecord, open_record
-from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.model.report import Report
 from symphony_doctor.model.server import Health
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.recovery import is_reporting, lagging, losses
@@ -26,6 +24,8 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
 from symphony_doctor.workflows.restarter import Restarter, in_order
+from tests.support.frames import NO_FINDINGS, MadeFrame, without
+from tests.support.virtual_time import run
 
 from .held_streams import NODES, after, cache, holding, stream
 
@@ -36,10 +36,6 @@ def left(cluster: Cluster, name: str, consent: Consent) -> set[Ground]:
     gate = Gate(cluster)
     found = gate.objections((name,), Operation.RESTART)
     return {each.ground for each in found if not consent.covers(each, gate.stopping((name,)))}
-
-
-def without(cluster: Cluster, name: str) -> Cluster:
-    return changed(cluster, name, running=Seen(replace(cluster.nodes[0].running.get(), up=False), ""))
 
 
 def shell(folder: Path, name: str = "node1") -> NodeShell:
@@ -80,20 +76,15 @@ def test_a_leader_does_not_move_while_a_follower_lacks_messages() -> None:
     assert successors(after(cache(1500, node2=300), cache(1600, node2=900))) == []
 
 
-def test_a_replica_that_its_leader_calls_current_is_awaited_until_it_has_the_messages() -> None:
+def test_a_replica_that_its_leader_calls_current_is_awaited_until_it_has_the_messages(tmp_path) -> None:
     before = cache(1500)
     assert lagging(before, after(cache(1500, node2=300), cache(1600, node2=900)), "node2") == {(USER, "CACHE"): 600}
     samples = [cache(1600, node2=300), cache(1700, node2=1650), cache(1800)]
 
-    async def rediagnose() -> tuple[Report, Cluster]:
-        return diagnose((), before), samples.pop(0)
-
-    said: list[str] = []
-    assert asyncio.run(
-        Restarter(lambda _: {}, rediagnose, said.append).recover("node2", (diagnose((), before), before))
-    )
+    frame = MadeFrame(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
+    assert run(Restarter(Change(frame), Consent()).recover("node2", (NO_FINDINGS, before)))
     # the second sample has all that the first one had
-    assert (said, len(samples)) == (["node2: healthy"], 1)
+    assert (frame.said, len(samples)) == (["node2: healthy"], 1)
 
 
 def test_a_server_that_no_longer_lists_its_streams_has_not_returned() -> None:
@@ -114,7 +105,7 @@ def test_a_stream_that_lost_messages_is_noticed(first: int, last: int, storage: 
 
 
 def record(folder: Path, command: str = "up", *, later: float = 0.0, **changes: object) -> RestartRecord:
-    options = {"cluster": "c", "identity": "A", "now": time.time() + later, "resumes": True, **changes}
+    options = {"identity": "A", "now": time.time() + later, "resumes": True, **changes}
     return open_record(Journal(folder, lambda _: ()), NODES, command, **options)
 
 
@@ -154,39 +145,25 @@ def test_a_failed_command_is_reported_with_its_last_lines(tmp_path: Path) -> Non
         asyncio.run(shell(tmp_path).maintain("seq 20; echo why >&2; exit 7"))
 
 
-def test_a_stalled_replica_gets_a_new_leader_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its server names it in the health check. The stalled node is not a successor."""
-    monkeypatch.setattr("symphony_doctor.workflows.restarter.ELECTION", -1.0)
+    monkeypatch.setattr("symphony_doctor.workflows.restarter._STALLED", -1.0)
     problem = f"JetStream stream '{USER} > CACHE' is not current: group node unhealthy"
     stalled = changed(cache(1500, node2=300), "node2", health=Seen(Health(ok=False, problems=(problem,)), "HEALTHZ"))
     samples, moves = [stalled, stalled, cache(1500)], list[Lead]()
-    report = diagnose((), healthy())
 
-    async def rediagnose() -> tuple[Report, Cluster]:
-        return report, samples.pop(0)
-
-    async def mover(_: Cluster, leads: Sequence[Lead]) -> Moved:
+    async def mover(_keys, _: Cluster, leads: Sequence[Lead]) -> Moved:
         moves.extend(leads)
         return Moved(moved=len(leads))
 
-    restarter = Restarter(lambda _: {}, rediagnose, lambda _: None, mover=mover)
-    assert asyncio.run(restarter.recover("node2", (report, cache(1500))))
+    monkeypatch.setattr("symphony_doctor.workflows.restarter.move_leaders", mover)
+    frame = MadeFrame(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
+    assert run(Restarter(Change(frame), Consent()).recover("node2", (NO_FINDINGS, cache(1500))))
     assert moves == [Lead("node1", USER, ("node3",), "CACHE")]
 
 
-def test_the_gate_asks_again_if_a_server_fails_to_respond_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("symphony_doctor.model.timing.SAMPLE_PAUSE", 0.0)
-    samples = [healthy(), changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS)), healthy()]
-    assert left(samples[1], "node2", Consent()) == {Ground.UNKNOWN}
-    report = diagnose((), healthy())
-
-    async def rediagnose() -> tuple[Report, Cluster]:
-        return report, samples.pop(0)
-
-    async def scenario() -> object:
-        restarter = Restarter(lambda _: {}, rediagnose, lambda _: None)
-        await restarter.diagnose()
-        await restarter.diagnose()
-        return await restarter.gate("node2", Operation.RESTART)
-
-    assert (asyncio.run(scenario()), samples) == ((), [])
+def test_the_gate_asks_again_if_a_server_fails_to_respond_once(tmp_path) -> None:
+    frame = MadeFrame(tmp_path)
+    blind = frame.remember(changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS)))
+    assert left(blind, "node2", Consent()) == {Ground.UNKNOWN}
+    assert run(frame.objections(["node2"], Operation.RESTART, Consent())) == ()

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes.frame import GateRefused
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.action import PROCEDURE, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
@@ -184,14 +185,17 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     replaced = await _replaced(every, contents, action_io)
     nodes, running = (tuple(filter(None, step[name].split(","))) for name in ("nodes", "running"))
     action_io.began({"replaced": msgspec.to_builtins(replaced), "nodes": nodes, "running": running})
-    has_started = False
+    has_started, stopped = False, list[str]()
     try:
         for each, files in zip(every, contents, strict=True):
             has_started |= isinstance(each, Start | Restart)
             await _execute(each, files, action_io)
+            stopped += [each.node or ""] if isinstance(each, Stop) else []
     except DoctorError as error:
         if has_started:
             raise RepairFailed(f"{error}. `symphony-doctor fix undo {action_io.mark}` restores all files") from None
+        if isinstance(error, GateRefused):
+            nodes, running = tuple(stopped), tuple(name for name in running if name in stopped)
         await _put_back(replaced, nodes, running, action_io)
         raise RepairFailed(f"{error}; all files were restored") from None
     return f"{len(replaced)} files and directories were replaced; the old ones are kept"

@@ -105,7 +105,7 @@ def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]
         )
         journal.prepare()
         keys, endpoints = (
-            TemporaryKeys(repair_access, journal, pytest.fail, 5, "lab"),
+            TemporaryKeys(repair_access, journal, pytest.fail, 5),
             endpoints_of(cluster, repair_access),
         )
         async with keys.log_in(Access(alice.key, ("a",)), cluster, endpoints) as user, connect(endpoints, user, 5):

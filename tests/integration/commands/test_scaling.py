@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import nats.errors
 import pytest
+from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.changes.repair_options import RepairOptions
@@ -26,8 +27,8 @@ from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import installed_checks
-from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.fix import RepairSetting, diagnose_and_repair
+from symphony_doctor.workflows.fix import diagnose_and_repair
+from symphony_doctor.workflows.frames import open_frame
 from tests.measure.remedies import faults
 from tests.support.fixing import Repairer, stream_config
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
@@ -298,8 +299,9 @@ def test_a_scaling_that_fills_the_account_is_rolled_back(
         credentials=creds_file(lab.system_credentials),
     )
     options = RepairOptions(yes=True, journal=doctor.journal, credentials=(creds_file(lab.credentials_of("alice")),))
-    setting, said = RepairSetting(request, installed_checks(), new_secrets()), list[str]()
-    report, has_failed = asyncio.run(diagnose_and_repair(setting, options, setting.checks, (), 0.0, said.append))
+    frame, said = open_frame(request, options, installed_checks()), list[str]()
+    frame.dialogue = replace(frame.dialogue, out=said.append)
+    report, has_failed = asyncio.run(diagnose_and_repair(frame, frame.checks))
     assert "rolled back: Scale stream DATA" in "".join(said)
     assert "the storage limit of the account is reached" in "".join(said)
     assert (has_failed, report.is_healthy, doctor.phases()[-1]) == (True, False, "undone")

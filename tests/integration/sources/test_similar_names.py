@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from symphony_doctor.changes.frame import Change
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.remedies.actions import meta
@@ -16,6 +17,7 @@ from symphony_doctor.sources.nats.connection import connect
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.nats.monitoring import Varz
+from tests.support.frames import MadeFrame
 from tests.support.servers import OLDEST, server_of
 
 pytestmark = pytest.mark.cluster
@@ -39,7 +41,8 @@ def test_only_the_server_that_was_meant_counts(start: Callable[..., Lab]) -> Non
                 )
                 assert name.get() == each.server_name
         async with lab.system_client() as system:
-            action_io = StepIO(system, record=lambda _: None, copy=lambda _: lab.root, folders=(), mark="", seconds=5)
+            frame = MadeFrame(lab.root)
+            action_io = StepIO(system, Change(frame), frame.access, frame.journal.step("", "", ""))
             assert list(await asyncio.gather(*(meta._answers(action_io, each) for each in ("node", "node1")))) == [
                 False,
                 True,

@@ -24,9 +24,10 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.remedies.executor import Diagnosis, Executor
+from symphony_doctor.remedies.executor import Executor
 from symphony_doctor.remedies.plan import make_plan
 from symphony_doctor.testing import healthy
+from tests.support.frames import MadeFrame
 
 CLUSTER = healthy()
 EMPTY = diagnose((), CLUSTER)
@@ -62,15 +63,14 @@ def walk(
     plan = make_plan("p", reports[0], CLUSTER, [action], repair_access)
     left = reports[1:] or reports[:]
 
-    async def rediagnose() -> Diagnosis:
-        return Diagnosis(CLUSTER, left.pop(0) if len(left) > 1 else left[0])
-
-    journal = Journal(folder, lambda _: ())
-    executor = Executor(
-        {"x.repair": action}, repair_access, journal, rediagnose, lambda _: None, lambda _: None, seconds=1, settle=0.1
-    )
+    frame = MadeFrame(folder, look=lambda: (left.pop(0) if len(left) > 1 else left[0], CLUSTER))
     chosen = frozenset(each.id for each in plan.steps) if agreed else frozenset[str]()
-    return asyncio.run(executor.carry_out(plan, chosen))
+
+    async def carry_out():
+        async with frame.change() as change:
+            return await Executor(change, {"x.repair": action}, repair_access, settle=0.1).carry_out(plan, chosen)
+
+    return asyncio.run(carry_out())
 
 
 async def does(_step: Step, action_io: ActionIO) -> str:

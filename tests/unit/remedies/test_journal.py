@@ -11,14 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Entry, Journal, default_directory
+from symphony_doctor.changes.journal import Entry, Journal, default_directory, open_journal
 from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
 from symphony_doctor.formats.nats.nkey import Kind, create_seed
 from symphony_doctor.remedies.history import choose_steps_to_undo, folders_of, history, remote_folders_of
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
-from symphony_doctor.workflows.fix import open_journal
 
 
 def entry(step: str, phase: str, **more: object) -> Entry:

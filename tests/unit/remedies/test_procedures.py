@@ -11,12 +11,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.frame import Change
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, Step
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MoveAside, OkToStop
 from symphony_doctor.remedies.actions import procedure as actions
 from symphony_doctor.remedies.actions.procedure import is_procedure, parameters_of, procedure
@@ -24,6 +26,7 @@ from symphony_doctor.remedies.step_io import StepIO
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import healthy
+from tests.support.frames import NO_FINDINGS, MadeFrame, without
 
 NAMES = ("node1", "node2")
 
@@ -64,13 +67,14 @@ class Nodes:
         shells = {
             name: NodeShell(name, NodeDirectory(root / name), {"PATH": "/usr/bin:/bin"}, service) for name in NAMES
         }
-        self.before: Mapping[str, Any] = {}
-        self.step_io = StepIO(
-            None, record=self.record, copy=lambda _: root, folders=(), mark=mark, seconds=1.0, shells=shells
-        )
+        self.cluster = healthy()
+        self.frame = MadeFrame(root, look=lambda: (NO_FINDINGS, self.cluster))
+        record = self.frame.journal.step(mark, procedure.name, "")
+        self.step_io = StepIO(None, Change(self.frame), RepairAccess({}, {}, shells=shells), record)
 
-    def record(self, before: Mapping[str, object]) -> None:
-        self.before = before
+    @property
+    def before(self) -> Mapping[str, Any]:
+        return self.frame.journal.entries()[-1].before
 
     def files(self) -> dict[str, str]:
         every = (path for name in NAMES for path in (self.root / name).rglob("*") if path.is_file())
@@ -198,20 +202,12 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
     finding = Finding("node2 is not a peer", "", Subject("node", "node2"), (), (), ())
     ill = replace(healthy_report, findings=(ReportedFinding("a", "JS018", "x", Severity.ERROR, finding, None, ""),))
     reports = [ill, healthy_report]
-
-    async def rediagnose() -> Report:
-        return reports.pop(0)
-
-    def record(_: Mapping[str, object]) -> None:
-        raise AssertionError
-
-    action_io = StepIO(
-        None, record=record, copy=lambda _: tmp_path, folders=(), mark="s-1", seconds=1.0, diagnose=rediagnose
-    )
+    frame = MadeFrame(tmp_path, look=lambda: (reports.pop(0), healthy()))
+    action_io = StepIO(None, Change(frame), frame.access, frame.journal.step("s-1", procedure.name, ""))
     step = planned(Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m")))
     assert step.changes == ("wait up to 6m until JS018 finds no problem",)
     run(procedure.apply(step, action_io))
-    assert reports == []
+    assert (reports, frame.journal.entries()) == ([], ())
 
 
 @pytest.mark.parametrize(
@@ -241,3 +237,11 @@ def test_the_undo_of_a_second_repair_restores_the_state_before_that_one(tmp_path
     assert again.files()["node2/storage.before-s-1/data"] == "node2"
     run(procedure.undo(step, again.before, again.step_io))
     assert {path: text for path, text in again.files().items() if ".undone" not in path} == before
+
+
+def test_a_procedure_does_not_stop_its_node_after_another_one_has_failed(tmp_path):
+    nodes = Nodes(tmp_path, f"echo {{action}} >> {tmp_path / 'services'}")
+    before, nodes.cluster = nodes.files(), without(nodes.cluster, "node3")
+    with pytest.raises(RepairFailed, match="node2 was not stopped: Quorum"):
+        run(procedure.apply(planned(*MOVE_STORE), nodes.step_io))
+    assert (nodes.files(), (tmp_path / "services").exists()) == (before, False)

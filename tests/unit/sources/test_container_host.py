@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.services import control
 from symphony_doctor.cli.paths import new_node, node_directories
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.cluster import Node
@@ -97,7 +98,7 @@ def test_sources_and_repairs_use_the_same_words(host: ContainerHost, tmp_path: P
     (tmp_path / "file").write_text("content")
     assert asyncio.run(shell.read(str(tmp_path / "file"))) == b"content"
     # a container is stopped from outside
-    asyncio.run(shell.control("stop"))
+    asyncio.run(control(shell, "stop"))
     assert (tmp_path / "stop").exists()
     assert (tmp_path / "asked").read_text().splitlines() == [" ".join(host.words[1:])] * 2
 
