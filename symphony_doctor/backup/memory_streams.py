@@ -5,23 +5,24 @@ Reading needs no consumer, so it takes nothing from a work queue, and pauses no 
 
 from __future__ import annotations
 
-import asyncio
-import base64
 import json
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping
 from datetime import datetime
+from functools import partial
 from typing import Any, BinaryIO, Final
 
-import nats.errors
-from nats.aio.client import Client
+from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import Entry, entries_of
-from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
-from symphony_doctor.jetstream.stream_state import ELECTION, LiveStream
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed, failing_as
+from symphony_doctor.jetstream.scaling import for_each
+from symphony_doctor.jetstream.stream_state import LiveStream
+from symphony_doctor.polling import now
 
-_NO_MESSAGE: Final = 10037
 _REQUESTS: Final = 64
 _IN_FLIGHT: Final = 4 * 1024 * 1024
 """Bytes of the messages that are requested at once."""
@@ -37,20 +38,20 @@ _DIRECTIVES: Final = ("nats-expected-", "nats-rollup", "nats-batch-")
 """Headers that a server would act on again."""
 
 
-async def read_messages(client: Client, stream: str, first: int, last: int) -> AsyncIterator[list[Entry]]:
+class _Acknowledgement(Struct):
+    seq: int
+    duplicate: bool = False
+
+
+async def read_messages(client: JetStream, stream: str, first: int, last: int) -> AsyncIterator[list[Entry]]:
     """Yield batches of the messages from ``first`` to the end of the stream, which is ``last`` or later.
 
     A key that a client overwrites during the reading has its only message after ``last``. Raises ``RequestFailed``.
     """
     at, window, until = max(1, first), 1, None
-    while until is None or time.monotonic() < until:
-        answers = await asyncio.gather(
-            *(_next_message(client, stream, each) for each in range(at, at + window)), return_exceptions=True
-        )
+    while until is None or now() < until:
         batch = []
-        for answer in answers:
-            if isinstance(answer, BaseException):
-                raise answer
+        for answer in await for_each(partial(_next_message, client, stream), range(at, at + window)):
             # responses come in any order, so a message can have arrived at this sequence before a later response
             if answer is None:
                 break
@@ -63,19 +64,14 @@ async def read_messages(client: Client, stream: str, first: int, last: int) -> A
         largest = max((len(each.data) for each in batch), default=0)
         window = max(1, min(_REQUESTS, 2 * len(batch), _IN_FLIGHT // (largest + 1)))
         if until is None and at > last:
-            until = time.monotonic() + _CATCH_UP
+            until = now() + _CATCH_UP
 
 
-async def _next_message(client: Client, stream: str, sequence: int) -> Entry | None:
-    body = {"seq": sequence, "next_by_subj": ">"}
-    try:
-        found = (await ask_jetstream(client, f"STREAM.MSG.GET.{stream}", body, seconds=ELECTION))["message"]
-    except RequestFailed as error:
-        if error.code == _NO_MESSAGE:
-            return None
-        raise
-    headers, data = (base64.b64decode(found.get(key) or "") for key in ("hdrs", "data"))
-    return Entry(found["subject"].encode(), _nanoseconds(found["time"]), found["seq"], headers, data)
+async def _next_message(client: JetStream, stream: str, sequence: int) -> Entry | None:
+    found = await client.message(stream, sequence, or_next=True)
+    if found is None:
+        return None
+    return Entry(found.subject.encode(), _nanoseconds(found.time), found.seq, found.hdrs, found.data)
 
 
 def _nanoseconds(text: str) -> int:
@@ -90,20 +86,20 @@ def state_entries(stream: LiveStream) -> Iterator[Entry]:
     def entry(name: str, content: object) -> Entry:
         return Entry(name.encode(), time.time_ns(), 0, b"", json.dumps(content).encode())
 
-    state = {key: stream.info["state"][key] for key in ("messages", "bytes", "first_seq", "last_seq")}
+    state = {key: getattr(stream.info.state, key) for key in ("messages", "bytes", "first_seq", "last_seq")}
     yield entry("state.json", {**state, "consumer_count": len(stream.consumers)})
     for each in stream.consumers:
         # the API does not list the pending messages, so all after the acknowledgement floor are delivered again
-        delivered = each["ack_floor"] if each.get("num_ack_pending") else each["delivered"]
+        delivered = each.ack_floor if each.num_ack_pending else each.delivered
         positions = {
-            key: {"consumer_seq": at["consumer_seq"], "stream_seq": min(at["stream_seq"], stream.last)}
-            for key, at in (("delivered", delivered), ("ack_floor", each["ack_floor"]))
+            key: {"consumer_seq": at.consumer_seq, "stream_seq": min(at.stream_seq, state["last_seq"])}
+            for key, at in (("delivered", delivered), ("ack_floor", each.ack_floor))
         }
-        config = {**each["config"], "name": each["name"]}
-        yield entry(f"consumers/{each['name']}", {"config": config, "state": positions})
+        config = {**each.config, "name": each.name}
+        yield entry(f"consumers/{each.name}", {"config": config, "state": positions})
 
 
-async def replay(client: Client, config: Mapping[str, Any], archive: BinaryIO) -> dict[str, Any]:
+async def replay(client: JetStream, config: Mapping[str, Any], archive: BinaryIO) -> dict[str, Any]:
     """Create a stream, and publish the messages of a stream.arc.s2 to it with their sequences. Their times are new.
 
     The stream stays closed to clients, with the returned configuration. The caller creates the consumers, and then
@@ -125,7 +121,7 @@ async def replay(client: Client, config: Mapping[str, Any], archive: BinaryIO) -
         state = json.loads(next(entries).data)
         last = max(0, state["first_seq"] - 1)
         staging |= {"first_seq": last + 1} if last else {}
-        await ask_jetstream(client, f"STREAM.CREATE.{name}", staging)
+        await client.create_stream(staging)
         for entry in (each for each in entries if each.sequence):
             await _skip(client, name, last, entry.sequence - 1)
             await _publish(client, name, entry.name.decode(), entry.sequence, entry.data, _headers(entry.headers))
@@ -133,8 +129,6 @@ async def replay(client: Client, config: Mapping[str, Any], archive: BinaryIO) -
         await _skip(client, name, last, state["last_seq"])
     except (S2Error, ValueError, KeyError, StopIteration) as error:
         raise RequestFailed(f"cannot restore stream {name}: its archive is not valid: {error}") from None
-    except nats.errors.Error as error:
-        raise RequestFailed(f"cannot restore stream {name}: {error}") from None
     return staging
 
 
@@ -143,34 +137,26 @@ def _headers(raw: bytes) -> dict[str, str]:
     return {key: value.strip() for key, _, value in pairs if not key.lower().startswith(_DIRECTIVES)}
 
 
-async def _skip(client: Client, stream: str, last: int, until: int) -> None:
+async def _skip(client: JetStream, stream: str, last: int, until: int) -> None:
     """Use up the sequences of deleted messages: publish empty ones, and purge them."""
     while last < until:
         end = min(until, last + _FILLERS)
         for _ in range(last + 1, end):
             await client.publish(f"{_STAGING}.{stream}.{_FILLER}")
         await _publish(client, stream, _FILLER, end, b"", {})
-        await ask_jetstream(client, f"STREAM.PURGE.{stream}", {"filter": _FILLER})
+        await client.change(f"$JS.API.STREAM.PURGE.{stream}", object, {"filter": _FILLER})
         last = end
 
 
 async def _publish(
-    client: Client, stream: str, subject: str, sequence: int, data: bytes, headers: dict[str, str]
+    client: JetStream, stream: str, subject: str, sequence: int, data: bytes, headers: dict[str, str]
 ) -> None:
-    target, until = f"{_STAGING}.{stream}.{subject}", time.monotonic() + ELECTION
-    answer = None
-    while answer is None:
-        try:
-            answer = json.loads((await client.request(target, data, _ANSWER, headers=headers or None)).data)
-        except nats.errors.NoRespondersError:
-            # the subscription of a new stream has not reached the client's server yet
-            if time.monotonic() > until:
-                raise
-            await asyncio.sleep(0.1)
-    if answer.get("duplicate"):
+    target, context = f"{_STAGING}.{stream}.{subject}", f"cannot restore message {sequence} of stream {stream}"
+    with failing_as(context):
+        answer = await replace(client, seconds=_ANSWER).deliver(target, _Acknowledgement, data, headers)
+    if answer.duplicate:
         # the original was published again after the duplicate window
         without_id = {key: value for key, value in headers.items() if key != "Nats-Msg-Id"}
         await _publish(client, stream, subject, sequence, data, without_id)
-    elif answer.get("seq") != sequence:
-        why = (answer.get("error") or {}).get("description") or f"it was stored as {answer.get('seq')}"
-        raise RequestFailed(f"cannot restore message {sequence} of stream {stream}: {why}")
+    elif answer.seq != sequence:
+        raise RequestFailed(f"it was stored as {answer.seq}", context=context)

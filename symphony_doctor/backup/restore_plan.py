@@ -11,7 +11,6 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore_closing import is_replacing, restoring
 from symphony_doctor.backup.restore_history import History
 from symphony_doctor.backup.restore_origins import Key, OriginIndex
 from symphony_doctor.backup.restore_room import fit_streams
@@ -19,6 +18,7 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import issued_at
+from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.servers import StreamRecord
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster

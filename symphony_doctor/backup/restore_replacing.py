@@ -9,13 +9,10 @@ import os
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
 
 from msgspec.structs import replace
-from nats.aio.client import Client
 
 from symphony_doctor.atomic_files import synchronise, write_all, writing
-from symphony_doctor.backup.restore_closing import for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.backup.restore_plan import Action, StreamStep, is_empty
 from symphony_doctor.backup.saving import usable_space
 from symphony_doctor.backup.stream_copy import save_stream
@@ -29,13 +26,12 @@ from symphony_doctor.formats.backup_manifest import (
     checksum_of,
     write_manifest,
 )
-from symphony_doctor.jetstream.restore_requests import NO_STREAM, Info, stream_info
-from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.closing import close_stream, for_replacement, is_replacing, reopened, restoring
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.responses import StreamInfo
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.sources.backups import reason_of
-
-_IN_FLIGHT: Final = 0.25
-"""Seconds without a new message after which a closed stream has stored all that it accepted."""
 
 
 class StreamInTheWay(DoctorError):  # noqa: N818 - named by what it is
@@ -44,91 +40,64 @@ class StreamInTheWay(DoctorError):  # noqa: N818 - named by what it is
     exit_code = 1
 
 
-async def delete(client: Client, name: str) -> None:
-    """Delete a stream, if it exists. Raises ``RequestFailed``."""
-    try:
-        await ask_jetstream(client, f"STREAM.DELETE.{name}", {})
-    except RequestFailed as error:
-        if error.code != NO_STREAM:
-            raise
-
-
-async def reopen(client: Client, name: str) -> None:
+async def reopen(client: JetStream, name: str) -> None:
     """Give a stream that was closed for its replacement its subjects back. Raises ``RequestFailed``."""
-    info = await stream_info(client, name)
-    if info is not None and is_replacing(info["config"]):
-        await ask_jetstream(client, f"STREAM.UPDATE.{name}", reopened(info["config"]))
+    info = await client.find_stream(name)
+    if info is not None and is_replacing(info.config):
+        await client.update_stream(reopened(info.config))
 
 
-async def make_way(client: Client, step: StreamStep, save: Callable[[], Awaitable[int]]) -> None:
+async def make_way(client: JetStream, step: StreamStep, save: Callable[[], Awaitable[int]]) -> None:
     """Delete the stream that has the name of the saved one, if that is allowed now. ``save`` returns its last sequence.
 
     Raises ``StreamInTheWay`` or ``RequestFailed``. The stream then accepts messages as before.
     """
     name = step.saved.name
     try:
-        info = await stream_info(client, name)
+        info = await client.find_stream(name)
     except RequestFailed as error:
         advice = "Start the nodes that have it, or delete it with `nats stream rm`"
         raise StreamInTheWay(f"it exists, but no server can serve it ({error}). {advice}") from None
     if info is None:
         return
-    if restoring(info["config"]):
-        await delete(client, name)
+    if restoring(info.config):
+        await client.delete_stream(name, info)
         return
-    config = reopened(info["config"])
+    config = reopened(info.config)
     # what a stream without subjects has got since the plan is from its origins
     may_fill = step.action is Action.REPLACE or (step.action is Action.REPLACE_EMPTY and not config.get("subjects"))
     try:
-        if may_fill or _is_empty(info):
-            info = await _close(client, info)
+        if (may_fill or _is_empty(info)) and is_replacing(closed := for_replacement(info.config)):
+            info = await close_stream(client, closed)
         if not (may_fill or _is_empty(info)):
-            raise StreamInTheWay(
-                f"a client has written to it since the plan. It has {info['state']['messages']:,} messages"
-            )
-        if info["state"]["last_seq"] or info["state"].get("consumer_count"):
+            raise StreamInTheWay(f"a client has written to it since the plan. It has {info.state.messages:,} messages")
+        if info.state.last_seq or info.state.consumer_count:
             last = await save()
-            now = await stream_info(client, name)
+            now = await client.find_stream(name)
             # a client that declares its stream gives it its subjects back
             if now is not None and config.get("subjects") and not config.get("sealed") and _has_grown(now, last):
                 raise RequestFailed("a client has opened the existing stream again. Stop that client")
     except (DoctorError, asyncio.CancelledError):
         await reopen(client, name)
         raise
-    await delete(client, name)
+    await client.delete_stream(name, info)
 
 
-def _is_empty(info: Info) -> bool:
-    return is_empty(info["config"], info["state"]["messages"], info["state"]["last_seq"])
+def _is_empty(info: StreamInfo) -> bool:
+    return is_empty(info.config, info.state.messages, info.state.last_seq)
 
 
-def _has_grown(info: Info, last: int) -> bool:
-    return not is_replacing(info["config"]) or (info["state"]["last_seq"] > last and not info["config"].get("sources"))
+def _has_grown(info: StreamInfo, last: int) -> bool:
+    return not is_replacing(info.config) or (info.state.last_seq > last and not info.config.get("sources"))
 
 
-async def _close(client: Client, info: Info) -> Info:
-    """Take a stream's subjects away, and return its state after the last accepted message."""
-    name, closed = info["config"]["name"], for_replacement(info["config"])
-    if not is_replacing(closed):
-        return info
-    info = await ask_jetstream(client, f"STREAM.UPDATE.{name}", closed)
-    while True:
-        await asyncio.sleep(_IN_FLIGHT)
-        last, now = info["state"]["last_seq"], await stream_info(client, name)
-        if now is None or not is_replacing(now["config"]):
-            raise RequestFailed("a client has changed the existing stream. Stop that client")
-        info = now
-        if info["state"]["last_seq"] == last or closed.get("sources"):
-            return info
-
-
-async def save_replaced(client: Client, origin: Manifest, saved: SavedStream, folder: Path) -> SavedStream:
+async def save_replaced(client: JetStream, origin: Manifest, saved: SavedStream, folder: Path) -> SavedStream:
     """Save a closed stream as a backup of its own, with the configuration that it had. Raises ``RequestFailed``."""
     began = datetime.now(UTC)
     try:
-        info = await stream_info(client, saved.name)
+        info = await client.find_stream(saved.name)
         # the journal is often on the disk of the server's store
-        if info is not None and (size := info["state"]["bytes"]) > (free := usable_space(folder)):
+        if info is not None and (size := info.state.bytes) > (free := usable_space(folder)):
             raise RequestFailed(
                 f"the existing stream needs {size_words(size)} in {folder.parent}, which has {size_words(free)}. "
                 "Use --journal DIR on another disk"

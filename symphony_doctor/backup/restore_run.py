@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 from typing import Final
 
-import nats.errors
 from msgspec import Struct, field
-from nats.aio.client import Client
+from msgspec.structs import replace
 
 from symphony_doctor.backup import restore_history
-from symphony_doctor.backup.restore_closing import is_replacing
 from symphony_doctor.backup.restore_history import Recorder
 from symphony_doctor.backup.restore_origins import Key, OriginIndex, in_waves
 from symphony_doctor.backup.restore_plan import (
@@ -26,26 +23,24 @@ from symphony_doctor.backup.restore_plan import (
     StreamStep,
     is_original,
 )
-from symphony_doctor.backup.restore_replacing import StreamInTheWay, delete, make_way, reopen, save_replaced
+from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, reopen, save_replaced
 from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
 from symphony_doctor.backup.saving import each_of
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.temporary_keys import AccountClients
-from symphony_doctor.errors import DoctorError, JournalError
+from symphony_doctor.errors import JournalError
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
-from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.closing import is_replacing
+from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.ledger import Ledger, Servers
 from symphony_doctor.jetstream.resolvers import push, read_copies
-from symphony_doctor.jetstream.restore_requests import list_names
-from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
-from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.jetstream.scaling import for_each
+from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.safety.ledger import Kind, Record, settings_changed
 from symphony_doctor.sources.backups import Backup
-
-FAILURES: Final = (DoctorError, RepairFailed, RepairRefused, RepairUncertain, nats.errors.Error)
-"""What a request raises."""
 
 _ACCOUNTS_AT_ONCE: Final = 16
 _STREAMS_AT_ONCE: Final = 24
@@ -61,7 +56,7 @@ _ATTEMPTS: Final = 3
 LOGIN_LASTS: Final = 7 * 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires."""
 
-_ANSWER: Final = 10.0
+_FIRST_WAIT: Final = 0.2
 _CREATED: Final = 1.0
 """Seconds within which a server has created a stream that is assigned to it."""
 
@@ -84,7 +79,7 @@ class Restore(Struct):
     plan: RestorePlan
     cluster: Cluster
     clients: AccountClients
-    system: Client
+    system: JetStream
     recorder: Recorder
     advance: Callable[[int, int], None]
     begun: set[Key]
@@ -134,7 +129,7 @@ class Restore(Struct):
     def _fail(self, name: str, error: BaseException | str) -> None:
         if isinstance(error, JournalError):
             raise error
-        self.result.failed[name] = str(error) or "no response"
+        self.result.failed[name] = str(error)
 
     async def _push(self, step: AccountStep) -> None:
         """Push a saved JWT, unless a resolver has got a newer one since the plan."""
@@ -147,8 +142,7 @@ class Restore(Struct):
                 raise JwtChangeError("not every server reported its JWT")  # noqa: TRY301 - as the failures below
             if any(issued_at(each) >= issued_at(jwt) and each.text != jwt.text for each in copies.jwts()):
                 return
-            if why := await push(self.system, jwt, copies.servers):
-                raise JwtChangeError(why)  # noqa: TRY301
+            await push(self.system, jwt, copies.servers)
         except (JwtChangeError, *FAILURES) as error:
             self._fail(name, f"cannot push its JWT: {error}")
         else:
@@ -156,16 +150,16 @@ class Restore(Struct):
             self.result.accounts.append(step.key)
 
     @asynccontextmanager
-    async def _client(self, account: str) -> AsyncIterator[Client]:
+    async def _client(self, account: str) -> AsyncIterator[JetStream]:
         async with self.clients.log_in(Access(account, SUBJECTS)) as login, self.clients.connect(login) as client:
-            yield client
+            yield replace(client, first_wait=_FIRST_WAIT)
 
     async def _prepare(self, follower: Follower) -> set[Key]:
         """Give an existing stream start sequences for its restored sources. Return these sources on failure."""
         stream, steps = follower.stream, {each.saved.key: each for each in follower.origins}
         try:
             async with self._client(stream.account) as client:
-                config = (await ask_jetstream(client, f"STREAM.INFO.{stream.name}", {}))["config"]
+                config = (await client.stream(stream.name)).config
                 sources = config.get("sources") or ()
                 starts = {}
                 for at, copied in enumerate(await last_copied(client, stream.name, sources)):
@@ -174,7 +168,7 @@ class Restore(Struct):
                         # the sequences of a stream that was created again say nothing about the saved one
                         is_other = existing is not None and existing.last and not is_original(saved, existing)
                         starts[at] = 1 + (min(copied, saved.last_seq) if copied and not is_other else saved.last_seq)
-                await ask_jetstream(client, f"STREAM.UPDATE.{stream.name}", with_starts(config, starts))
+                await client.update_stream(with_starts(config, starts))
         except FAILURES as error:
             for key in steps:
                 self._fail(self.plan.label(key), f"{self.plan.label(stream.key)} would copy it twice: {error}")
@@ -197,13 +191,13 @@ class Restore(Struct):
             for name in left or [self.plan.names[account]]:
                 self._fail(name, self.result.failed.get(name) or error)
 
-    async def _batch(self, client: Client, steps: Sequence[StreamStep]) -> None:
+    async def _batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
         """Restore streams, compare every replica, and open them. A closed stream that differs is restored again."""
         account, result = steps[0].saved.account, self.result
-        ledger = Ledger(Connection(client, _ANSWER), Servers(Connection(self.system, _ANSWER, _ANSWER), self._servers))
+        ledger = Ledger(client, Servers(self.system, self._servers))
         left = {each.saved.name: each for each in steps}
         for _ in range(_ATTEMPTS):
-            if not left or not client.is_connected:
+            if not left or client.is_closed:
                 return
             taken = await self._take_stock(client, account, left)
             loaded = [
@@ -232,21 +226,19 @@ class Restore(Struct):
             for done in whole:
                 del left[done.saved.name]
 
-    async def _take_stock(self, client: Client, account: str, names: Collection[str]) -> set[str]:
+    async def _take_stock(self, client: JetStream, account: str, names: Collection[str]) -> set[str]:
         """Return the names that existing streams have, and record the others as begun.
 
         An upload that was given up can leave its name assigned, without a stream on any server (jetstream_cluster.go,
         ``processStreamAssignmentResults``). Such a name of an earlier upload is freed here.
         """
-        taken = (await list_names(client, "STREAM.NAMES", "streams")).intersection(names)
+        taken = set(await client.stream_names()).intersection(names)
         if suspects := {each for each in taken if (account, each) in self.begun}:
             await asyncio.sleep(_CREATED)
-            subject, nodes = f"$SYS.REQ.ACCOUNT.{account}.JSZ", len(self.cluster.nodes)
-            answers = await Connection(self.system, _ANSWER, _ANSWER).ask_all(subject, b'{"streams":true}', nodes)
-            details = (json.loads(each).get("data") or {} for each in answers)
-            held = {each["name"] for detail in details for each in detail.get("stream_detail") or ()}
-            if len(answers) == nodes:
-                await asyncio.gather(*(delete(client, each) for each in suspects - held))
+            answers = await Servers(self.system, len(self.cluster.nodes)).streams(account)
+            held = {each.name for streams in answers.values() for each in streams}
+            if len(answers) == len(self.cluster.nodes):
+                await for_each(client.delete_stream, suspects - held)
                 taken -= suspects - held
         self._begin([(account, each) for each in names if each not in taken])
         return taken
@@ -268,7 +260,9 @@ class Restore(Struct):
             restore_history.STREAM, title, words=words, account=account, stream=name, complete=loaded.at
         )
 
-    async def _load(self, client: Client, left: dict[str, StreamStep], name: str, *, is_taken: bool) -> Loaded | None:
+    async def _load(
+        self, client: JetStream, left: dict[str, StreamStep], name: str, *, is_taken: bool
+    ) -> Loaded | None:
         """Restore one stream, closed. After a failure that would repeat, remove it from ``left``."""
         step, label = left[name], self.plan.label(left[name].saved.key)
 
@@ -297,17 +291,17 @@ class Restore(Struct):
             self._fail(label, error)
         return None
 
-    async def _open(self, client: Client, loaded: Loaded) -> None:
+    async def _open(self, client: JetStream, loaded: Loaded) -> None:
         saved, label = loaded.saved, self.plan.label(loaded.saved.key)
         notes = list(loaded.notes)
         try:
             starts = await self._starts(client, loaded)
             config = with_starts(loaded.config, starts)
-            opened = await ask_jetstream(client, f"STREAM.UPDATE.{saved.name}", config)
+            opened = await client.update_stream(config)
         except FAILURES as error:
             self._fail(label, f"it is restored, but accepts no messages: {error}")
             return
-        if changed := settings_changed(config, opened["config"]):
+        if changed := settings_changed(config, opened.config):
             notes.append(f"the server has changed its settings {', '.join(changed)}")
         self.result.failed.pop(label, None)
         self.result.restored[saved.key], self._last[saved.key] = loaded.messages, loaded.last
@@ -319,7 +313,7 @@ class Restore(Struct):
             notes += [f"source {each} has opt_start_seq, so that no message is copied twice" for each in kept]
         self.result.notes += [f"Stream {label}: {each}." for each in notes]
 
-    async def _starts(self, client: Client, loaded: Loaded) -> dict[int, int]:
+    async def _starts(self, client: JetStream, loaded: Loaded) -> dict[int, int]:
         """Return the start sequences that the sources of a restored stream need, by their position."""
         saved, sources = loaded.saved, loaded.config.get("sources") or ()
         if not sources or self.plan.version < NEW_ARCHIVES:

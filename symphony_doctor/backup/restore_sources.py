@@ -7,22 +7,19 @@ so the server takes it for another stream, and copies it from ``opt_start_seq``,
 
 from __future__ import annotations
 
-import asyncio
-import base64
 import re
-import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
-from nats.aio.client import Client
-
-from symphony_doctor.backup.restore_closing import Config
-from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.responses import Config
+from symphony_doctor.jetstream.scaling import for_each
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.polling import poll
 
 _HEADER: Final = re.compile(rb"(?m)^Nats-Stream-Source: ?([^ ]+) (\d+) ([^ ]+) ([^ \r]+)(?: [^ \r]+( [^ \r]+)?)?\r$")
 _AT_ONCE: Final = 256
-_NO_MESSAGE: Final = 10037
 _CONTACT: Final = 10.0
 _POLL: Final = 0.2
 
@@ -39,28 +36,18 @@ def _index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
     return name, filters, targets
 
 
-async def last_copied(client: Client, stream: str, sources: Sequence[Mapping[str, Any]]) -> list[int]:
+async def last_copied(client: JetStream, stream: str, sources: Sequence[Mapping[str, Any]]) -> list[int]:
     """Return the origin's sequence of the last message of each source; 0 if the server needs no start sequence.
 
     Reads the stream backwards until it has seen every source. Raises ``RequestFailed``.
     """
-
-    async def header(sequence: int) -> re.Match[bytes] | None:
-        try:
-            answer = await ask_jetstream(client, f"STREAM.MSG.GET.{stream}", {"seq": sequence})
-        except RequestFailed as error:
-            if error.code != _NO_MESSAGE:
-                raise
-            return None
-        return _HEADER.search(base64.b64decode(answer["message"].get("hdrs") or ""))
-
-    state = (await ask_jetstream(client, f"STREAM.INFO.{stream}", {}))["state"]
+    state = (await client.stream(stream)).state
     names = [_index_name(each) for each in sources]
     found: dict[tuple[str, ...], int] = {}
-    last, first, count = state["last_seq"], max(1, state["first_seq"]), 4
+    last, first, count = state.last_seq, max(1, state.first_seq), 4
     while last >= first and not found.keys() >= set(names):
-        for match in await asyncio.gather(*map(header, range(last, max(first - 1, last - count), -1))):
-            if match is not None:
+        for message in await for_each(partial(client.message, stream), range(last, max(first - 1, last - count), -1)):
+            if message and (match := _HEADER.search(message.hdrs)):
                 name = tuple(match[group].decode("utf-8", "replace") for group in (1, 3, 4))
                 # a message of an older server does not name the creation time
                 found.setdefault(name, int(match[2]) if match[5] else 0)
@@ -79,22 +66,20 @@ def with_starts(config: Mapping[str, Any], starts: Mapping[int, int]) -> Config:
     return {**config, "sources": sources} if starts else dict(config)
 
 
-async def release_starts(client: Client, config: Mapping[str, Any], starts: Mapping[int, int]) -> list[str]:
+async def release_starts(client: JetStream, config: Mapping[str, Any], starts: Mapping[int, int]) -> list[str]:
     """Remove each start sequence that is not needed any more. Return the names of the sources that keep theirs."""
     name, sources = config["name"], config["sources"]
-    until, was_idle = time.monotonic() + _CONTACT, False
-    while True:
-        reported = (await ask_jetstream(client, f"STREAM.INFO.{name}", {})).get("sources") or ()
-        states = {_index_name(each): each for each in reported}
+    left, was_idle = dict(starts), False
+    async for _ in poll(_CONTACT, _POLL):
+        states = {_index_name(each): each for each in (await client.stream(name)).sources}
         left = {
             at: start for at, start in starts.items() if states.get(_index_name(sources[at]), {}).get("seq", 0) < start
         }
         waiting = [states.get(_index_name(sources[at]), {}) for at in left]
         is_idle = all(each.get("active", -1) >= 0 and not each.get("lag") for each in waiting)
-        if not left or (is_idle and was_idle) or time.monotonic() > until:
+        if not left or (is_idle and was_idle):
             break
         was_idle = is_idle
-        await asyncio.sleep(_POLL)
     if left != starts:
-        await ask_jetstream(client, f"STREAM.UPDATE.{name}", with_starts(config, left))
+        await client.update_stream(with_starts(config, left))
     return [sources[at]["name"] for at in left]

@@ -2,34 +2,31 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final
 
 import msgspec
 from msgspec import Struct
-from nats.aio.client import Client
 
 from symphony_doctor.backup.memory_streams import replay
-from symphony_doctor.backup.restore_closing import Config, for_restore, reopened
 from symphony_doctor.backup.restore_consumers import restore_consumers
 from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, backup_id
 from symphony_doctor.backup.restore_room import consumer_replicas
 from symphony_doctor.formats.backup_manifest import SavedStream
-from symphony_doctor.jetstream.connection import Connection
-from symphony_doctor.jetstream.restore_requests import Info, stream_info
-from symphony_doctor.jetstream.scaling import is_settled, scale
-from symphony_doctor.jetstream.servers import RequestFailed, ask_jetstream
-from symphony_doctor.jetstream.stream_backup import send_archive, start_restore
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.closing import for_restore, reopened
+from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, Code, RequestFailed, ignoring
+from symphony_doctor.jetstream.responses import Config, State, StreamInfo
+from symphony_doctor.jetstream.scaling import scale
+from symphony_doctor.jetstream.stream_backup import Head, upload
+from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import StreamCopy
 from symphony_doctor.sources.backups import Backup, reason_of
 
 SUBJECTS: Final = ("$JS.API.>", "$JS.SNAPSHOT.>", "$JS.ACK.>", "_symphony_doctor.>")
 """The subjects that a restore publishes to."""
 
-_NAME_IN_USE: Final = frozenset({10058, 10130})
-_LIMITS_OF_TIER: Final = frozenset({10002, 10027, 10028, 10047, 10113, 10120, 10122})
+_LIMITS_OF_TIER: Final = NO_ROOM | {Code.NO_TIER, Code.MAX_BYTES_REQUIRED, Code.MAX_BYTES_EXCEEDED}
 """Errors of an account that has no tier for one replica, or no room in it."""
 
 _ATTEMPTS: Final = 10
@@ -42,10 +39,6 @@ _SETTLED: Final = 3.0
 _POLL: Final = 0.05
 _PAUSE: Final = 0.25
 _EXPIRING: Final = ("max_age", "allow_msg_ttl", "allow_msg_schedules")
-
-
-class _Head(Struct):
-    state: dict[str, Any]
 
 
 class Loaded(Struct, frozen=True):
@@ -63,7 +56,7 @@ class Loaded(Struct, frozen=True):
 class Loader(Struct, frozen=True):
     """Restores streams of a backup through a client of their account. ``advance`` gets the bytes that are sent."""
 
-    client: Client
+    client: JetStream
     backup: Backup
     version: tuple[int, ...]
     advance: Callable[[int], None] = lambda _: None
@@ -76,33 +69,33 @@ class Loader(Struct, frozen=True):
         closed = for_restore(config, backup_id(self.backup.manifest))
         first = self._first_replicas(saved, replicas)
         try:
-            state = (await self._upload_when_free(saved, {**closed, "num_replicas": first}, make_way))["state"]
+            state = (await self._upload_when_free(saved, {**closed, "num_replicas": first}, make_way)).state
         except RequestFailed as error:
             if first == replicas or error.code not in _LIMITS_OF_TIER:
                 raise
             first = replicas
-            state = (await self._upload_when_free(saved, closed, make_way))["state"]
+            state = (await self._upload_when_free(saved, closed, make_way)).state
         if difference := next(_differences(saved, state), ""):
             raise RequestFailed(difference)
         if first < consumer_replicas(saved):
-            await scale(Connection(self.client), saved.name, first := replicas)
+            await scale(self.client, saved.name, first := replicas)
         info = await self._settled(saved.name, first)
-        last = max(state["last_seq"], info["state"]["last_seq"])
+        last = max(state.last_seq, info.state.last_seq)
         consumers, notes = await restore_consumers(
             self.client,
             saved,
-            in_archive=state.get("consumer_count", 0),
+            in_archive=state.consumer_count,
             last=last,
             can_reset=self.version >= NEW_ARCHIVES,
         )
         if first != replicas:
-            await scale(Connection(self.client), saved.name, replicas)
-        counts = dict.fromkeys(state, 0) if saved.method == "definition" else state
+            await scale(self.client, saved.name, replicas)
+        counts = State(0, 0, 0, 0) if saved.method == "definition" else state
         # the server has added its defaults to the configuration
-        stored = {**info["config"], "num_replicas": replicas}
-        messages, start = counts["messages"], counts["first_seq"]
-        expected = StreamCopy(saved.name, stored, "", messages, start, counts["last_seq"], "", (), {}, tuple(consumers))
-        return Loaded(saved, config, expected, state["messages"], last, info.get("ts") or info["created"], tuple(notes))
+        stored = {**info.config, "num_replicas": replicas}
+        messages, start = counts.messages, counts.first_seq
+        expected = StreamCopy(saved.name, stored, "", messages, start, counts.last_seq, "", (), {}, tuple(consumers))
+        return Loaded(saved, config, expected, state.messages, last, info.ts or info.created, tuple(notes))
 
     def _first_replicas(self, saved: SavedStream, replicas: int) -> int:
         """Return the replicas with which an archive is uploaded.
@@ -122,54 +115,48 @@ class Loader(Struct, frozen=True):
 
     async def _upload_when_free(
         self, saved: SavedStream, config: Config, make_way: Callable[[], Awaitable[None]]
-    ) -> Info:
-        attempts = 0
-        while True:
-            try:
+    ) -> StreamInfo:
+        async for attempt in poll():
+            if attempt.count == _ATTEMPTS:
+                break
+            with ignoring(*NAME_TAKEN):
                 return await self._upload(saved, config)
-            except RequestFailed as error:
-                attempts += 1
-                if error.code not in _NAME_IN_USE or attempts == _ATTEMPTS:
-                    raise
             await make_way()
-            await asyncio.sleep(_PAUSE * (attempts - 1))
+            attempt.every = _PAUSE * (attempt.count - 1)
+        return await self._upload(saved, config)
 
-    async def _upload(self, saved: SavedStream, config: Config) -> Info:
+    async def _upload(self, saved: SavedStream, config: Config) -> StreamInfo:
         """Create the stream with its messages, and return its STREAM.INFO."""
         if saved.archive is None or saved.meta is None:
-            return await ask_jetstream(self.client, f"STREAM.CREATE.{saved.name}", config)
+            return await self.client.create_stream(config)
         try:
             with self.backup.open(saved.archive) as file:
                 if saved.method == "messages" and self.version < NEW_ARCHIVES:
                     await replay(self.client, config, file)
                     self.advance(saved.archive.size)
                     return await self._settled(saved.name, 0)
-                head = msgspec.json.decode(self.backup.read(saved.meta), type=_Head)
-                target = await start_restore(self.client, {"config": config, "state": head.state})
-                return await send_archive(self.client, saved.name, target, file, self.advance)
+                head = msgspec.json.decode(self.backup.read(saved.meta), type=Head)
+                return await upload(self.client, Head(config, head.state), file, self.advance)
         except OSError as error:
             raise RequestFailed(f"cannot read {self.backup.folder / saved.archive.path}: {reason_of(error)}") from None
         except msgspec.DecodeError:
             raise RequestFailed(f"{self.backup.folder / saved.meta.path} is not valid") from None
 
-    async def _settled(self, name: str, replicas: int) -> Info:
+    async def _settled(self, name: str, replicas: int) -> StreamInfo:
         """Return STREAM.INFO when the stream has these replicas, or after a short time."""
-        began = time.monotonic()
-        while True:
+        async for attempt in poll(_SERVED, _POLL):
             # the leader confirms a restore just before it serves the stream
-            info, seconds = await stream_info(self.client, name), time.monotonic() - began
-            if info is not None and (not replicas or is_settled(info, replicas) or seconds > _SETTLED):
+            info = await self.client.find_stream(name)
+            if info is not None and (not replicas or info.is_settled(replicas) or attempt.waited > _SETTLED):
                 return info
-            if seconds > _SERVED:
-                raise RequestFailed("the server has removed the stream after its restore")
-            await asyncio.sleep(_POLL)
+        raise RequestFailed("the server has removed the stream after its restore")
 
 
-def _differences(saved: SavedStream, state: Mapping[str, Any]) -> Iterator[str]:
+def _differences(saved: SavedStream, state: State) -> Iterator[str]:
     """Compare the result of a restore with the manifest."""
     if saved.method == "definition":
         return
-    messages, last = state["messages"], state["last_seq"]
+    messages, last = state.messages, state.last_seq
     can_shrink = not saved.fingerprint or any(saved.config.get(key) for key in _EXPIRING)
     # the archive of a queue can have acknowledgements that its counts do not reflect yet
     can_shrink = can_shrink or saved.config.get("retention", "limits") != "limits"

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import shutil
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from nats.aio.client import Client
-
 from symphony_doctor.backup.folder import EarlierCopies, OpenFolder
 from symphony_doctor.backup.progress import Progress
-from symphony_doctor.backup.restore_closing import restoring
 from symphony_doctor.backup.save_plan import PlannedStream, SavePlan, is_definition
 from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
 from symphony_doctor.changes.access import RepairAccess
@@ -25,15 +21,18 @@ from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedStream, safe_name
 from symphony_doctor.formats.nats.jwt_change import issued_at, trusted_jwts
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.closing import has_own_subjects, restoring
+from symphony_doctor.jetstream.errors import Code, RequestFailed
 from symphony_doctor.jetstream.resolvers import look_up
-from symphony_doctor.jetstream.servers import RequestFailed
-from symphony_doctor.jetstream.stream_state import ELECTION, NOT_FOUND, LiveStream, read_pages, read_stream
+from symphony_doctor.jetstream.stream_state import ELECTION, LiveStream, read_stream
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operator_keys
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.words import first_few
+from symphony_doctor.polling import poll
 
 T = TypeVar("T")
 
@@ -44,8 +43,6 @@ SUBJECTS: Final = (
 )
 """The subjects that a backup publishes to. None of them changes a stream."""
 
-_CLOSED: Final = "_symphony_doctor."
-"""The subjects of a stream that lacks its own, and maybe its messages."""
 
 _ACCOUNTS: Final = 8
 _STREAMS: Final = 16
@@ -54,7 +51,7 @@ _LARGE_STREAMS: Final = 2
 
 _LARGE: Final = 2 * 1024 * 1024
 _ATTEMPTS: Final = 3
-_PAUSE: Final = 0.5
+_PAUSE: Final = 0.75
 _RESERVE: Final = 256 * 1024 * 1024
 _CHECK_EVERY: Final = 16 * 1024 * 1024
 
@@ -88,7 +85,7 @@ async def each_of(items: Iterable[T], work: Callable[[T], Awaitable[None]], work
 
 
 async def save_accounts(
-    system: Client, cluster: Cluster, access: RepairAccess, root: Path
+    system: JetStream, cluster: Cluster, access: RepairAccess, root: Path
 ) -> tuple[list[SavedAccount], list[Omission]]:
     """Save the newest JWT of every account. Raises ``OSError``."""
     servers, trusted = sum(each.is_up for each in cluster.nodes), operator_keys(cluster)
@@ -99,7 +96,9 @@ async def save_accounts(
     saved, missing = [], []
 
     async def save(key: str) -> None:
-        held = await look_up(system, key, servers)
+        held = []
+        with suppress(RequestFailed):
+            held = await look_up(system, key, servers)
         if not (jwts := list(trusted_jwts(held, key, trusted))):
             try:
                 jwts = list(trusted_jwts(await access.account_files(key, cluster.nodes), key, trusted))
@@ -150,26 +149,26 @@ class StreamSaver:
         done: set[str] = set()
         try:
             async with self._accounts.log_in(Access(account, SUBJECTS)) as login:
-                for attempt in range(1, _ATTEMPTS + 1):
+                async for attempt in poll(every=_PAUSE):
+                    is_last = attempt.count == _ATTEMPTS
                     try:
                         async with self._accounts.connect(login, leader) as client:
-                            failures = await self._streams(client, account, phase, done, is_last=attempt == _ATTEMPTS)
+                            failures = await self._streams(client, account, phase, done, is_last=is_last)
                     except (RepairRefused, RequestFailed) as error:
                         failures = {"": str(error)}
-                    if not failures or attempt == _ATTEMPTS:
+                    if not failures or is_last:
                         break
-                    await asyncio.sleep(_PAUSE * attempt)
         except (RepairRefused, NodeFailed) as error:
             failures = {"": str(error)}
         for name, reason in failures.items():
             self.missing[account, name] = Omission(account, name, reason)
 
     async def _streams(
-        self, client: Client, account: str, phase: int, done: set[str], *, is_last: bool
+        self, client: JetStream, account: str, phase: int, done: set[str], *, is_last: bool
     ) -> dict[str, str]:
         """Save an account's streams of one phase that are not ``done``. Return the reason of each failure."""
         planned = self._plan.accounts[account]
-        names, _ = await read_pages(client, "STREAM.NAMES", "streams")
+        names = await client.stream_names(ELECTION)
         # some file systems ignore case
         spellings = Counter(each.lower() for each in names)
         new = PlannedStream(phase=min((each.phase for each in planned.values()), default=0))
@@ -187,7 +186,7 @@ class StreamSaver:
                 async with self._large_turns if size > _LARGE else nullcontext(), self._turns:
                     await self._stream(client, account, name, f"accounts/{safe_name(account)}/streams/{folder}", size)
             except RequestFailed as error:
-                if error.code != NOT_FOUND:
+                if error.code != Code.NO_STREAM:
                     failures[name] = self._reason(error)
                     return
             done.add(name)
@@ -201,11 +200,10 @@ class StreamSaver:
         return failures
 
     def _reason(self, error: RequestFailed) -> str:
-        reason = re.sub(r"^(cannot back up stream \S+|[A-Z]+\.[A-Z]+\S*): ", "", str(error))
         down = [each.name for each in self._accounts.cluster.nodes if not each.is_up]
-        return f"{reason}. Down: {first_few(down, 3)}" if down else reason
+        return f"{error.reason}. Down: {first_few(down, 3)}" if down else error.reason
 
-    async def _stream(self, client: Client, account: str, name: str, relative: str, size: int) -> None:
+    async def _stream(self, client: JetStream, account: str, name: str, relative: str, size: int) -> None:
         def advance(count: int) -> None:
             self._progress.advance((account, name), count, size)
             self._check_space(count)
@@ -215,14 +213,14 @@ class StreamSaver:
         try:
             live = await read_stream(client, name, 0 if is_view else ELECTION)
         except RequestFailed as error:
-            if not is_view or error.code == NOT_FOUND or not client.is_connected:
+            if not is_view or error.code == Code.NO_STREAM or client.is_closed:
                 raise
             self._keep_definition(account, name)
             return
-        if restoring(live.config) or any(each.startswith(_CLOSED) for each in live.config.get("subjects") or ()):
+        if restoring(live.info.config) or has_own_subjects(live.info.config):
             raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
-        if live.config.get("mirror") and live.config.get("storage") == "memory":
-            self.saved[account, name] = entry_of(account, live, live.info)
+        if live.info.config.get("mirror") and live.info.config.get("storage") == "memory":
+            self.saved[account, name] = entry_of(account, live)
             return
         saved = await self._reused(account, live, relative)
         saved = saved or await save_stream(client, account, name, self._folder.path, relative, live, advance)
@@ -252,7 +250,7 @@ class StreamSaver:
                 self.saved[account, name] = copy.stream
 
     async def _reused(self, account: str, live: LiveStream, relative: str) -> SavedStream | None:
-        for copy in self._earlier.get((account, live.config["name"]), ()):
+        for copy in self._earlier.get((account, live.info.name), ()):
             if copy.stream.fingerprint and copy.stream.fingerprint == live.fingerprint:
                 reuse = partial(self._folder.reuse, copy, relative)
                 if saved := await asyncio.to_thread(reuse) if copy.stream.bytes > _LARGE else reuse():

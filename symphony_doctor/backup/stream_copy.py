@@ -12,25 +12,23 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Literal
 
-from msgspec.structs import replace
-from nats.aio.client import Client
+from msgspec.structs import asdict, replace
 
 from symphony_doctor.backup.memory_streams import read_messages, state_entries
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats import stream_archive
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, chunks_of
-from symphony_doctor.jetstream.servers import RequestFailed
-from symphony_doctor.jetstream.stream_backup import snapshot
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import Code, RequestFailed, failing_as
+from symphony_doctor.jetstream.responses import StreamInfo
+from symphony_doctor.jetstream.stream_backup import Head, snapshot
 from symphony_doctor.jetstream.stream_state import LiveStream, read_stream
 
 Advance = Callable[[int], None]
 
 _BATCH: Final = 2 * 1024 * 1024
 """Bytes that a thread hashes and writes while the next ones arrive."""
-
-_UNSUPPORTED: Final = "no impl"
-"""The error of a server before 2.15 for the snapshot of a memory stream."""
 
 
 def make_directory(path: Path) -> None:
@@ -54,26 +52,31 @@ def write_file(root: Path, path: str, content: bytes) -> SavedFile:
     return SavedFile(path, len(content), hashlib.sha256(content).hexdigest())
 
 
-def entry_of(account: str, stream: LiveStream, head: Mapping[str, Any]) -> SavedStream:
-    """Return the entry of a stream without files. ``head`` has its ``config`` and ``state``."""
-    state = head["state"]
+def _head_of(info: StreamInfo) -> Head:
+    return Head(info.config, asdict(info.state))
+
+
+def entry_of(account: str, stream: LiveStream, head: Head | None = None) -> SavedStream:
+    """Return the entry of a stream without files. ``head`` is that of its snapshot."""
+    head = head or _head_of(stream.info)
+    state = head.state
     return SavedStream(
         account=account,
-        name=head["config"]["name"],
-        config=head["config"],
+        name=head.config["name"],
+        config=head.config,
         messages=state["messages"],
         bytes=state["bytes"],
         first_seq=state["first_seq"],
         last_seq=state["last_seq"],
         saved_at=datetime.now(UTC),
         method="definition",
-        created=stream.info["created"],
+        created=stream.info.created,
         consumers=stream.saved_consumers,
     )
 
 
 async def save_stream(
-    client: Client,
+    client: JetStream,
     account: str,
     name: str,
     root: Path,
@@ -89,40 +92,42 @@ async def save_stream(
     before = before or await read_stream(client, name)
     shutil.rmtree(root / relative, ignore_errors=True)
     try:
-        return await _save(client, account, before, root, relative, advance)
+        with failing_as(f"cannot back up stream {name}"):
+            return await _save(client, account, before, root, relative, advance)
     except BaseException:
         shutil.rmtree(root / relative, ignore_errors=True)
         raise
 
 
 async def _save(
-    client: Client, account: str, before: LiveStream, root: Path, relative: str, advance: Advance
+    client: JetStream, account: str, before: LiveStream, root: Path, relative: str, advance: Advance
 ) -> SavedStream:
-    name = before.config["name"]
+    name, had = before.info.name, before.info.state.last_seq
     method: Literal["snapshot", "messages"] = "snapshot"
     with create(part := root / relative / "stream.part") as file:
         try:
             head, kind, digest = await _receive(client, before, file, advance)
-            last = head["state"]["last_seq"]
+            last = head.state["last_seq"]
         except RequestFailed as error:
-            if _UNSUPPORTED not in str(error):
+            if error.code != Code.SNAPSHOT_FAILED or before.info.config.get("storage") != "memory":
                 raise
             method, kind, digest = "messages", ENTRIES, ""
-            head = {key: before.info[key] for key in ("config", "state")}
+            head = _head_of(before.info)
             file.write(S2_HEAD + chunks_of(MAGIC + b"".join(each.encode() for each in state_entries(before))))
-            last = max(before.last, await _append(client, name, file, head["state"]["first_seq"], before.last, advance))
+            last = max(had, await _append(client, name, file, head.state["first_seq"], had, advance))
         after = await read_stream(client, name)
-        if min(last, after.last) < before.last:
-            raise RequestFailed(f"cannot back up stream {name}: it was recreated, or its new leader is behind")
-        if method == "snapshot" and kind == ENTRIES and after.last > last and _overwrites(after.config):
-            _remove_end(file, name)
-            last, digest = max(last, await _append(client, name, file, last + 1, after.last, advance)), ""
+        has = after.info.state.last_seq
+        if min(last, has) < had:
+            raise RequestFailed("it was recreated, or its new leader is behind")
+        if method == "snapshot" and kind == ENTRIES and has > last and _overwrites(after.info.config):
+            _remove_end(file)
+            last, digest = max(last, await _append(client, name, file, last + 1, has, advance)), ""
         size = file.seek(0, os.SEEK_END)
         if not digest:
             file.flush()
             digest = await asyncio.to_thread(_digest_of, part)
     part.rename(part.with_name(kind))
-    meta = write_file(root, f"{relative}/{META}", json.dumps(head, indent=2).encode())
+    meta = write_file(root, f"{relative}/{META}", json.dumps(asdict(head), indent=2).encode())
     return replace(
         entry_of(account, before, head),
         last_seq=last,
@@ -133,11 +138,8 @@ async def _save(
     )
 
 
-async def _receive(
-    client: Client, stream: LiveStream, file: BinaryIO, advance: Advance
-) -> tuple[dict[str, Any], str, str]:
-    """Write the server's snapshot to a file. Return its ``config`` and ``state``, its file name, and its digest."""
-    name = stream.config["name"]
+async def _receive(client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance) -> tuple[Head, str, str]:
+    """Write the server's snapshot to a file. Return its head, its file name, and its digest."""
     digest, batch, size = hashlib.sha256(), list[bytes](), 0
     writing: asyncio.Future[None] | None = None
 
@@ -147,7 +149,7 @@ async def _receive(
             file.write(chunk)
 
     try:
-        async with snapshot(client, name, stream.info["state"]["bytes"]) as (head, chunks):
+        async with snapshot(client, stream.info) as (head, chunks):
             async for chunk in chunks:
                 batch.append(chunk)
                 size += len(chunk)
@@ -163,7 +165,7 @@ async def _receive(
     file.seek(0)
     kind = stream_archive.name_of(file.read(64))
     if flaw := stream_archive.flaw_of(file, kind):
-        raise RequestFailed(f"cannot back up stream {name}: the server's snapshot is not complete: {flaw}")
+        raise RequestFailed(f"the server's snapshot is not complete: {flaw}")
     return head, kind, digest.hexdigest()
 
 
@@ -181,19 +183,19 @@ def _overwrites(config: Mapping[str, Any]) -> bool:
     return config.get("max_msgs_per_subject", -1) > 0 or bool(config.get("allow_rollup_hdrs"))
 
 
-def _remove_end(file: BinaryIO, name: str) -> None:
+def _remove_end(file: BinaryIO) -> None:
     """Remove the entry that ends an archive, so that messages can be appended."""
     try:
         start, tail = stream_archive.tail_of(file, len(END))
     except S2Error as error:
-        raise RequestFailed(f"cannot back up stream {name}: the server's snapshot is not valid: {error}") from None
+        raise RequestFailed(f"the server's snapshot is not valid: {error}") from None
     if not tail.endswith(END):
-        raise RequestFailed(f"cannot back up stream {name}: the server's snapshot is not complete")
+        raise RequestFailed("the server's snapshot is not complete")
     file.truncate(file.seek(start))
     file.write(chunks_of(tail.removesuffix(END)))
 
 
-async def _append(client: Client, name: str, file: BinaryIO, first: int, last: int, advance: Advance) -> int:
+async def _append(client: JetStream, name: str, file: BinaryIO, first: int, last: int, advance: Advance) -> int:
     """Append the messages from ``first`` to ``last`` or later, and the end. Return the last sequence among them."""
     written = 0
     async for batch in read_messages(client, name, first, last):

@@ -11,8 +11,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final
 
-from nats.aio.client import Client
-
 from symphony_doctor.changes.access import LIFETIME, temporary_user
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
@@ -24,8 +22,9 @@ from symphony_doctor.formats.nats.jwt_change import (
     reissued,
     with_entries,
 )
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.resolvers import Copies, push, read_copies
-from symphony_doctor.jetstream.servers import RequestFailed
 from symphony_doctor.model.action import Access
 from symphony_doctor.sources.nats.credentials import Credentials
 
@@ -65,7 +64,7 @@ class AccountLogins:
         """Return a representation without secrets."""
         return "AccountLogins()"
 
-    async def obstacle(self, system: Client, account: str) -> str:
+    async def obstacle(self, system: JetStream, account: str) -> str:
         """Return the reason why a login to the account is impossible, or an empty string. Changes nothing."""
         if account in self._given or account in self._temporary:
             return ""
@@ -88,7 +87,7 @@ class AccountLogins:
         return next((seed for key, seed in self._seeds.items() if key in keys), None)
 
     async def log_in(
-        self, system: Client, account: str, servers: int, publish: tuple[str, ...] = _API
+        self, system: JetStream, account: str, servers: int, publish: tuple[str, ...] = _API
     ) -> Credentials | None:
         """Return credentials for an account; ``None`` if none are available.
 
@@ -110,13 +109,13 @@ class AccountLogins:
         try:
             jwt = self._with_keys(await self._usable(copies, servers), copies, add=[public])
             self._note(account, public)
-            await _push(system, jwt, max(servers, copies.servers))
+            await push(system, jwt, max(servers, copies.servers))
         except JwtChangeError as error:
             raise _failure(account, error) from None
         self._temporary[account] = seed
         return temporary_user(access, seed, time.time(), self._lifetime)
 
-    async def remove_key(self, system: Client, account: str, public: str, servers: int) -> bool:
+    async def remove_key(self, system: JetStream, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep the other current claims.
 
         Return true if the removal is confirmed. Raises ``RequestFailed``.
@@ -132,7 +131,7 @@ class AccountLogins:
             jwt = copies.newest(servers, files)
             # an interrupted removal has reached only some resolvers
             clean = self._with_keys(jwt, copies, remove=[public]) if public in jwt.signing_keys else jwt
-            await _push(system, clean, max(servers, copies.servers))
+            await push(system, clean, max(servers, copies.servers))
         except JwtChangeError as error:
             raise _failure(account, error) from None
         return True
@@ -152,11 +151,6 @@ class AccountLogins:
         claims = claims_of(jwt)
         with_entries(claims, "signing_keys", add=add, remove=remove)
         return reissued(jwt, claims, operator_seed(jwt, self._operators, copies.trusted))
-
-
-async def _push(system: Client, jwt: Jwt, servers: int) -> None:
-    if why := await push(system, jwt, servers):
-        raise JwtChangeError(why)
 
 
 def _failure(account: str, error: JwtChangeError) -> RequestFailed:

@@ -17,11 +17,12 @@ from msgspec import Struct
 
 from symphony_doctor.changes.access import endpoints_of, log_in
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
-from symphony_doctor.errors import DoctorError
-from symphony_doctor.jetstream.connection import Connection, error_code
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
+from symphony_doctor.jetstream.leadership import META_SUBJECTS, move_leader
 from symphony_doctor.jetstream.login import connect
-from symphony_doctor.jetstream.scaling import AT_ONCE
-from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.jetstream.scaling import AT_ONCE, for_each
+from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
@@ -31,15 +32,12 @@ _ELECTION: Final = 10.0
 """Seconds within which a group has a new leader, even if the transfer fails (raft.go, maxElectionTimeout)."""
 
 _ACCOUNTS_AT_ONCE: Final = 8
-_META_STEP_DOWN: Final = "$JS.API.META.LEADER.STEPDOWN"
-_META_STATE: Final = "$SYS.REQ.SERVER.PING.JSZ"
 _SUBJECTS: Final = (
     "$JS.API.STREAM.INFO.*",
     "$JS.API.STREAM.LEADER.STEPDOWN.*",
     "$JS.API.CONSUMER.INFO.*.*",
     "$JS.API.CONSUMER.LEADER.STEPDOWN.*.*",
 )
-_FAILURES: Final = (RepairFailed, RepairRefused, RepairUncertain, DoctorError)
 
 
 class Lead(Struct, frozen=True):
@@ -156,41 +154,29 @@ class _Mover:
     async def move_all(self, leads: Sequence[Lead]) -> int:
         """Move the leaders of one account, and return how many have moved."""
         keys, cluster, moved = self._keys, self._cluster, list[bool]()
-        access = Access(leads[0].account, _SUBJECTS if leads[-1].stream else (_META_STEP_DOWN, _META_STATE))
-        endpoints, turns = endpoints_of(cluster, keys.repair_access), asyncio.Semaphore(AT_ONCE)
+        access = Access(leads[0].account, _SUBJECTS if leads[-1].stream else META_SUBJECTS)
+        endpoints = endpoints_of(cluster, keys.repair_access)
 
-        async def move(account: Connection, lead: Lead) -> None:
-            async with turns:
-                # credentials without the permission get no response: do not wait for that once for each group
-                if any(moved) or len(moved) < AT_ONCE:
-                    moved.append(await self._move(account, lead))
+        async def move(lead: Lead) -> None:
+            # credentials without the permission get no response: do not wait for that once for each group
+            if any(moved) or len(moved) < AT_ONCE:
+                moved.append(await self._move(client, lead))
 
-        with suppress(*_FAILURES):
+        with suppress(*FAILURES):
             async with AsyncExitStack() as stack:
                 if keys.repair_access.has_key(access.account, cluster):
                     login = await log_in(access, keys.repair_access, cluster, time.time())
                 else:
                     login = await stack.enter_async_context(keys.log_in(access, cluster, endpoints))
                 client = await stack.enter_async_context(connect(endpoints, login, keys.seconds))
-                await asyncio.gather(*(move(Connection(client, keys.seconds), each) for each in leads))
+                await for_each(move, leads)
         return sum(moved)
 
-    async def _move(self, account: Connection, lead: Lead) -> bool:
+    async def _move(self, account: JetStream, lead: Lead) -> bool:
         successor = min(lead.successors, key=self._led.__getitem__)
         self._led[successor] += 1
-        kind, name = ("CONSUMER", f"{lead.stream}.{lead.consumer}") if lead.consumer else ("STREAM", lead.stream)
-        subject = f"$JS.API.{kind}.LEADER.STEPDOWN.{name}" if lead.stream else _META_STEP_DOWN
-
-        async def has_moved() -> bool:
-            if lead.stream:
-                group = (await account.ask(f"$JS.API.{kind}.INFO.{name}")).get("cluster")
-            else:
-                group = ((await account.ask(_META_STATE)).get("data") or {}).get("meta_cluster")
-            return (group or {}).get("leader", "") not in {"", lead.server}
-
-        with suppress(*_FAILURES):
-            # nats-server 2.10 rejects a preferred leader
-            for body in ({"placement": {"preferred": successor}}, None):
-                if not error_code(await account.change(subject, body)):
-                    return await account.until(has_moved, _ELECTION)
+        with suppress(RequestFailed):
+            return await move_leader(
+                account, lead.stream, lead.consumer, to=successor, away_from=lead.server, seconds=_ELECTION
+            )
         return False

@@ -10,13 +10,13 @@ from functools import partial
 from typing import Final
 
 from msgspec import Struct
-from nats.aio.client import Client
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import LIFETIME, RepairAccess, log_in, missing_credentials
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.journal import Journal, last_of_each
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.jetstream.resolvers import SUBJECTS
 from symphony_doctor.model.action import Access, RepairRefused
@@ -93,10 +93,10 @@ class TemporaryKeys(Struct, frozen=True):
             opened = [await stack.enter_async_context(connect(every, system_user, self.seconds))]
             connecting = asyncio.Lock()
 
-            async def system() -> Client:
+            async def system() -> JetStream:
                 # a key must be removed even if the server of the first connection has stopped
                 async with connecting:
-                    if not opened[-1].is_connected:
+                    if opened[-1].is_closed:
                         opened.append(await stack.enter_async_context(connect(every, system_user, self.seconds)))
                 return opened[-1]
 
@@ -143,7 +143,7 @@ class TemporaryKeys(Struct, frozen=True):
             for account, public in left:
                 await self._remove(logins, client, account, public, servers)
 
-    async def _remove(self, logins: AccountLogins, system: Client, account: str, public: str, servers: int) -> None:
+    async def _remove(self, logins: AccountLogins, system: JetStream, account: str, public: str, servers: int) -> None:
         try:
             is_gone = await logins.remove_key(system, account, public, servers)
             why = "not every server returned its JWT"
@@ -192,7 +192,7 @@ class AccountClients(Struct, frozen=True):
             async with self.with_key(access) as login:
                 yield login
 
-    def connect(self, login: Credentials, node: str = "") -> AbstractAsyncContextManager[Client]:
+    def connect(self, login: Credentials, node: str = "") -> AbstractAsyncContextManager[JetStream]:
         """Connect, if possible to the server named ``node``. Raises ``RepairRefused``."""
         address = next((each.client_url for each in self.cluster.nodes if each.peer_name == node), None)
         return connect(sorted(self.endpoints, key=lambda each: each.address != address), login, self.keys.seconds)

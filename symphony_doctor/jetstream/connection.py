@@ -1,160 +1,114 @@
-"""NATS requests on one connection, which raise the exceptions of a repair on failure."""
+"""Messages on one connection, as bytes. Each error of nats-py becomes a ``RequestFailed`` here."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import json
-import time
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, Protocol, TypeVar
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final
 
 import nats.errors
+from msgspec import Struct
 from nats.aio.client import Client
+from nats.aio.subscription import Subscription
 
-from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.jetstream.errors import Code, RequestFailed, RequestUncertain
+
+RESPONSE: Final = 5.0
+"""Seconds to wait for one response. The meta leader collects a list for up to 4 s."""
 
 WINDOW: Final = 3.0
-"""Seconds to wait for all servers to respond to a broadcast request."""
-
-T = TypeVar("T")
-
-_POLL: Final = 0.25
+"""Seconds to wait for the responses of all servers."""
 
 
-class Requester(Protocol):
-    """A connection to one account. ``Connection`` and ``ActionIO`` both implement it."""
-
-    async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
-        """Send a request and return the response. Raises ``RepairFailed`` or ``RepairUncertain`` without one."""
-
-    async def change(self, subject: str, body: object) -> dict[str, Any]:
-        """Send a request that changes something."""
-
-    async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Poll until the condition holds or ``seconds`` have passed. Return true if it holds."""
+def server_reason(error: object) -> str:
+    """Return the text of a ``-ERR``, without what the protocol and nats-py put around it."""
+    return str(error).removeprefix("nats:").removeprefix("-ERR").strip().strip("'")
 
 
-def error_code(answer: Mapping[str, Any]) -> int:
-    """Return the JetStream error code of a response, 0 for success."""
-    error = answer.get("error")
-    return int(error.get("err_code") or error.get("code") or -1) if isinstance(error, Mapping) else 0
+class Connection(Struct, frozen=True):
+    """A connection to one account, which waits ``seconds`` for a response. It never reconnects."""
 
-
-def raise_if_refused(answer: Mapping[str, Any]) -> None:
-    """Raise ``RepairFailed`` with the server's reason if the response is an error."""
-    if code := error_code(answer):
-        reason = answer["error"].get("description", "unknown reason")
-        raise RepairFailed(f"the server refused the change: {reason} ({code})")
-
-
-async def ask_servers(
-    client: Client,
-    subject: str,
-    body: bytes,
-    read: Callable[[bytes], T],
-    enough: Callable[[list[T]], bool],
-    seconds: float,
-    *,
-    repeat_after: float | None = None,
-) -> list[T] | None:
-    """Send a request to all servers. Return the responses when there are ``enough``, or after ``seconds``.
-
-    After a silence of ``repeat_after`` seconds it is sent once more, so a server can respond twice.
-    ``None`` means that no server listens. A lost connection, or a response that is not JSON, ends the list early.
-    """
-    answers: list[T] = []
-    with contextlib.suppress(TimeoutError, nats.errors.Error, OSError, ValueError, *NOT_JSON):
-        inbox = client.new_inbox()
-        subscription = await client.subscribe(inbox)
-        try:
-            await client.publish(subject, body, reply=inbox)
-            async with asyncio.timeout(seconds):
-                while not enough(answers):
-                    try:
-                        message = await subscription.next_msg(timeout=repeat_after or seconds)
-                    except nats.errors.TimeoutError:
-                        if repeat_after is None:
-                            raise
-                        repeat_after = None
-                        await client.publish(subject, body, reply=inbox)
-                        continue
-                    if message.headers and message.headers.get("Status") == "503":
-                        return None
-                    answers.append(read(message.data))
-        finally:
-            with contextlib.suppress(nats.errors.Error, OSError):
-                await subscription.unsubscribe()
-    return answers
-
-
-class Connection:
-    """A client with timeouts: ``seconds`` for one response, and at most ``window`` for those of all servers."""
-
-    def __init__(self, client: Client | None, seconds: float = 5.0, window: float = WINDOW) -> None:
-        self._client = client
-        self._seconds = seconds
-        self._window = window
+    nats: Client
+    seconds: float = RESPONSE
 
     @property
-    def is_lost(self) -> bool:
-        """Tell whether the connection is permanently closed."""
-        return self._client is not None and self._client.is_closed
+    def is_closed(self) -> bool:
+        """Tell whether the connection is lost."""
+        return self.nats.is_closed
 
-    async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
-        """Send a request, and return the response as a JSON object."""
-        payload = b"" if body is None else json.dumps(body).encode()
-        client = self._connected()
-        try:
-            reply = await client.request(subject, payload, timeout=self._seconds)
-            answer = json.loads(reply.data)
-        except nats.errors.NoRespondersError:
-            raise RepairFailed(f"no server responds to {subject} for this user") from None
-        except (TimeoutError, nats.errors.Error, OSError, asyncio.CancelledError) as error:
-            if isinstance(error, asyncio.CancelledError) and _asked_to_stop():
-                raise
-            raise RepairUncertain(f"no response to {subject} within {self._seconds:g} s") from None
-        except (ValueError, RecursionError):
-            raise RepairUncertain(f"the response to {subject} is not JSON") from None
-        if not isinstance(answer, dict):
-            raise RepairUncertain(f"the response to {subject} is not a JSON object")
-        return answer
+    @property
+    def why_closed(self) -> str:
+        """Return a sentence on a lost connection, with the server's reason."""
+        return "the connection was lost" + (f": {server_reason(self.nats.last_error)}" if self.nats.last_error else "")
 
-    async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
-        """Send a request to all servers, and return up to ``expect`` responses that arrive in time."""
-        seconds = min(self._window, self._seconds)
-        answers = await ask_servers(self._connected(), subject, body, bytes, lambda got: len(got) >= expect, seconds)
-        if answers is None:
-            raise RepairFailed(f"no server responds to {subject} for this user")
-        return tuple(answers)
+    @property
+    def max_payload(self) -> int:
+        """Return the bytes that a message may have: the lowest limit of the server, the account and the user."""
+        return self.nats.max_payload
 
-    async def change(self, subject: str, body: object) -> dict[str, Any]:
-        """Send a request that changes something, and return the response."""
-        return await self.ask(subject, body)
+    async def request(
+        self, subject: str, payload: bytes, headers: dict[str, str] | None = None, seconds: float = 0.0
+    ) -> bytes:
+        """Send one request, and return the response."""
+        with self._translated(subject):
+            return (await self.nats.request(subject, payload, seconds or self.seconds, headers=headers or None)).data
 
-    async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Poll until the condition holds or ``seconds`` have passed. Return true if it holds.
+    async def publish(self, subject: str, payload: bytes = b"", reply: str = "") -> None:
+        """Send a message, and wait for nothing."""
+        with self._translated(subject):
+            await self.nats.publish(subject, payload, reply=reply)
 
-        A request without a response is retried, unless the connection is lost.
+    @asynccontextmanager
+    async def inbox(self, context: str, suffix: str = "") -> AsyncIterator[Subscription]:
+        """Subscribe to a new subject. A message that does not arrive in the block is a failure with ``context``."""
+        with self._translated(context):
+            subscription = await self.nats.subscribe(self.nats.new_inbox() + suffix)
+            try:
+                yield subscription
+            finally:
+                with suppress(nats.errors.Error, OSError):
+                    await subscription.unsubscribe()
+
+    async def broadcast(
+        self, subject: str, payload: bytes, enough: Callable[[list[bytes]], bool], seconds: float, *, repeats: bool
+    ) -> list[bytes]:
+        """Send a request to all servers. Return the responses when there are ``enough``, or no more can arrive.
+
+        If it ``repeats``, it is sent once more after a silence: a request is lost while routes are being made. The
+        result has the responses to only one of the two, because not every response names its server.
         """
-        end = time.monotonic() + seconds
-        while True:
-            with contextlib.suppress(RepairUncertain):
-                if await condition():
-                    return True
-            if self.is_lost:
-                raise RepairUncertain("the connection was lost")
-            if time.monotonic() >= end:
-                return False
-            await asyncio.sleep(_POLL)
+        rounds: dict[str, list[bytes]] = {}
+        with suppress(RequestUncertain):
+            async with self.inbox(subject, ".*") as inbox, asyncio.timeout(seconds):
+                for silence in (min(seconds / 2, RESPONSE), seconds) if repeats else (seconds,):
+                    reply = f"{inbox.subject[:-1]}{len(rounds)}"
+                    responses = rounds.setdefault(reply, [])
+                    await self.publish(subject, payload, reply)
+                    with suppress(nats.errors.TimeoutError):
+                        while not enough(responses):
+                            message = await inbox.next_msg(timeout=silence)
+                            if (message.headers or {}).get("Status") == "503":
+                                raise nats.errors.NoRespondersError
+                            responses = rounds.get(message.subject, [])
+                            responses.append(message.data)
+                        return responses
+        return max(rounds.values(), key=len, default=[])
 
-    def _connected(self) -> Client:
-        if self._client is None:
-            raise RepairRefused("the step did not request access to a server, which is a bug")
-        return self._client
+    def require_open(self, context: str) -> None:
+        """Raise ``RequestUncertain`` with the server's reason if the connection is lost."""
+        if self.is_closed:
+            raise RequestUncertain(self.why_closed, None, context) from None
 
-
-def _asked_to_stop() -> bool:
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
+    @contextmanager
+    def _translated(self, context: str) -> Iterator[None]:
+        try:
+            yield
+        except nats.errors.NoRespondersError:
+            raise RequestFailed("no server responds for this user", Code.NO_RESPONDERS, context) from None
+        except nats.errors.MaxPayloadError:
+            reason = f"the message exceeds the payload limit of {self.max_payload:,} bytes"
+            raise RequestFailed(f"{reason} of the server, the account or the user", None, context) from None
+        except (TimeoutError, ConnectionError, nats.errors.Error):
+            self.require_open(context)
+            raise RequestUncertain("no response", Code.NO_RESPONSE, context) from None

@@ -1,9 +1,9 @@
 """The requests of the ledger: record the streams of an account, and compare every replica with that record later.
 
-    before = await take_record(Connection(client), key, ["ORDERS"])
+    before = await take_record(client, key, ["ORDERS"])
     stored = msgspec.to_builtins(before)  # JSON; msgspec.convert(stored, Record) reads it
     ...
-    ledger = Ledger(Connection(client), Servers(Connection(system, 10, 10), count=3))
+    ledger = Ledger(client, Servers(system, count=3))
     differences = await ledger.verify(before, {"ORDERS": 3})
 
 ``client`` is a user of the account that may publish to ``subjects``, and ``system`` one of the system account. Without
@@ -16,19 +16,23 @@ record to match.
 from __future__ import annotations
 
 import asyncio
-import json
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.jetstream import scaling
-from symphony_doctor.jetstream.connection import Connection, Requester, error_code
-from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.jetstream.client import PATIENCE, JetStream
+from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
+from symphony_doctor.jetstream.leadership import move_leader, step_down
+from symphony_doctor.jetstream.responses import AccountDetail, StreamInfo
+from symphony_doctor.model import timing
+from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.scaling_mark import mark_of
+from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import (
     Difference,
     Kind,
@@ -41,8 +45,9 @@ from symphony_doctor.safety.ledger import (
     has_limits,
     newly_full,
     original_holder,
-    stream_copy,
 )
+
+T = TypeVar("T")
 
 SYSTEM_SUBJECTS: Final = ("$SYS.REQ.ACCOUNT.*.JSZ", "$SYS.REQ.SERVER.PING.JSZ")
 ACCOUNT_INFO: Final = "$JS.API.INFO"
@@ -51,10 +56,6 @@ SETTLE: Final = 20.0
 """Seconds for which a difference must last while no replica catches up."""
 
 _PAUSE: Final = 0.5
-_USAGE: Final = 2.0
-"""Seconds in which servers exchange the usage of an account (jetstream.go, usageTick)."""
-
-_NO_STREAM: Final = 10059
 
 
 def subjects(stream: str) -> tuple[str, ...]:
@@ -63,69 +64,53 @@ def subjects(stream: str) -> tuple[str, ...]:
 
 
 class Servers(Struct, frozen=True):
-    """A connection of the system account, and the number of servers that are up."""
+    """A client of the system account, the number of servers that are up, and the seconds for their responses."""
 
-    system: Connection
+    system: JetStream
     count: int
+    seconds: float = 10.0
 
-    async def ask(self, subject: str, options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-        """Send a request to all servers, and return the ``data`` of each response by server name."""
-        found = {}
-        for raw in await self.system.ask_all(subject, json.dumps(options).encode(), self.count):
-            with suppress(ValueError, KeyError, TypeError):
-                answer = json.loads(raw)
-                found[answer["server"]["name"]] = answer["data"]
-        return found
+    async def ask(self, subject: str, kind: type[T], **options: bool) -> dict[str, T | None]:
+        """Query a monitoring endpoint, and return the data of each response by server name."""
+        return await self.system.servers(subject, kind, options, lambda found: len(found) >= self.count, self.seconds)
+
+    async def streams(self, account: str) -> dict[str, tuple[StreamInfo, ...]]:
+        """Return the streams of an account on each server that responds."""
+        # by account: the paging of all accounts misses some on 2.10.25 to 2.11.1
+        subject = f"$SYS.REQ.ACCOUNT.{account}.JSZ"
+        found = await self.ask(subject, AccountDetail, streams=True, consumer=True, config=True)
+        return {server: each.stream_detail if each else () for server, each in found.items()}
 
 
 async def take_record(
-    account: Requester, key: str, streams: Iterable[str], *, servers: Servers | None = None
+    account: JetStream, key: str, streams: Iterable[str], *, servers: Servers | None = None
 ) -> Record:
     """Record some streams of the account with this public key. Raises ``RepairFailed``.
 
     With ``servers``, the record also lists the servers that are already full.
     """
-    turns = asyncio.Semaphore(scaling.AT_ONCE)
-
-    async def one(stream: str) -> StreamCopy:
-        async with turns:
-            return await record_stream(account, await scaling.read_info(account, stream))
-
-    copies = []
-    for each in await asyncio.gather(*map(one, streams), return_exceptions=True):
-        if isinstance(each, BaseException):
-            raise each
-        copies.append(each)
+    copies = await scaling.for_each(partial(record_stream, account), streams)
     return Record(key, tuple(copies), await read_full(account, servers))
 
 
-async def record_stream(account: Requester, info: dict[str, Any]) -> StreamCopy:
-    """Record a stream with its consumers, by the response to STREAM.INFO. Raises ``RepairFailed``."""
-    subject = f"$JS.API.CONSUMER.LIST.{info['config']['name']}"
-    # a leader counts only the consumers on its own server
-    may_have = info["state"].get("consumer_count") or scaling.count_members(info) > 1
-    consumers = await scaling.list_all(account, subject, "consumers") if may_have else ()
-    return stream_copy(info, consumers)
+async def record_stream(account: JetStream, stream: str, patience: float = PATIENCE) -> StreamCopy:
+    """Record a stream with its consumers. Raises ``RepairFailed``."""
+    info = await account.stream(stream, patience)
+    may_have = info.state.consumer_count or info.members > 1
+    return replace(info, consumer_detail=await account.consumers(stream) if may_have else ()).as_copy()
 
 
-async def read_full(account: Requester, servers: Servers | None, *, has_changed: bool = False) -> tuple[str, ...]:
+async def read_full(account: JetStream, servers: Servers | None, *, has_changed: bool = False) -> tuple[str, ...]:
     """Return the storage limits that the account or a server has reached. Raises ``RepairFailed``.
 
     With ``has_changed``, an account with limits is queried again after the new usage has reached all servers.
     """
-    info: dict[str, Any] = {}
-
-    async def has_answered() -> bool:
-        nonlocal info
-        info = await account.ask(ACCOUNT_INFO)
-        return not error_code(info)
-
-    if not await account.until(has_answered, SETTLE):
-        raise RepairFailed("no server reports the usage of the account")
+    info = await account.read(ACCOUNT_INFO, dict[str, Any])
     if has_changed and has_limits(info):
-        await asyncio.sleep(_USAGE)
+        await asyncio.sleep(timing.USAGE_UPDATE + _PAUSE)
         return await read_full(account, servers)
-    return (*full_limits(info), *full_servers(await servers.ask("$SYS.REQ.SERVER.PING.JSZ", {}) if servers else {}))
+    usage = await servers.ask("$SYS.REQ.SERVER.PING.JSZ", dict[str, Any]) if servers else {}
+    return (*full_limits(info), *full_servers({name: each for name, each in usage.items() if each}))
 
 
 class Ledger(Struct, frozen=True):
@@ -135,7 +120,7 @@ class Ledger(Struct, frozen=True):
     any. ``tell`` receives a message for each repair.
     """
 
-    account: Requester
+    account: JetStream
     servers: Servers | None = None
     allows_deletion: bool = False
     tell: Callable[[str], None] = lambda _: None
@@ -145,25 +130,21 @@ class Ledger(Struct, frozen=True):
         """Compare, make the repairs that lose no data, and return the remaining differences."""
         found = await self.compare(record, replicas)
         streams = [each for each in record.streams if any(other.stream == each.name for other in found)]
-        turns = asyncio.Semaphore(scaling.AT_ONCE)
 
         async def mend(before: StreamCopy) -> bool:
-            async with turns:
-                try:
-                    return await self._mend(
-                        record, before, replicas, [each for each in found if each.stream == before.name]
-                    )
-                except (RepairFailed, RepairRefused, RepairUncertain) as error:
-                    self.tell(f"stream {before.name} was not repaired: {error}")
-                    return True
+            try:
+                return await self._mend(record, before, replicas, [it for it in found if it.stream == before.name])
+            except FAILURES as error:
+                self.tell(f"stream {before.name} was not repaired: {error}")
+                return True
 
-        return await self.compare(record, replicas) if any(await asyncio.gather(*map(mend, streams))) else found
+        return await self.compare(record, replicas) if any(await scaling.for_each(mend, streams)) else found
 
     async def compare(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
         """Return the differences that persist after the replicas had time to catch up. Changes nothing."""
-        until, left = time.monotonic() + self.seconds, record
+        left, found = record, list[Difference]()
         lags: dict[tuple[str, str], int] = {}
-        while True:
+        async for attempt in poll(self.seconds, _PAUSE):
             earlier = later = await self.read(left)
             found = compare(left, earlier, later, replicas, allows_deletion=self.allows_deletion)
             if found:
@@ -173,13 +154,12 @@ class Ledger(Struct, frozen=True):
             names = {each.stream for each in found}
             left = replace(left, streams=tuple(each for each in left.streams if each.name in names))
             if _catches_up(later, names, lags):
-                until = time.monotonic() + self.seconds
-            if not found or time.monotonic() >= until:
+                attempt.extend(self.seconds)
+            if not found:
                 break
-            await asyncio.sleep(_PAUSE)
         try:
             full = newly_full(record, await read_full(self.account, self.servers, has_changed=self.seconds > 0))
-        except (RepairFailed, RepairUncertain) as error:
+        except RepairFailed as error:
             full = [Difference(Kind.UNKNOWN, "", str(error))]
         return [*found, *full]
 
@@ -193,8 +173,7 @@ class Ledger(Struct, frozen=True):
         ``take_record`` fails on those. Raises ``RepairFailed`` if a stream has no leader.
         """
         left, found = set(streams), list[StreamCopy]()
-
-        async def is_complete() -> bool:
+        async for _ in poll(SETTLE):
             reading = await self._read(key, left)
             left.difference_update(reading.absent)
             for name in sorted(left):
@@ -203,36 +182,30 @@ class Ledger(Struct, frozen=True):
                     led = (each for server, copy in copies for each in copy.consumers if each.leader == server)
                     found.append(replace(leader, consumers=tuple(led)))
                     left.remove(name)
-            return not left
-
-        if not await self.account.until(is_complete, SETTLE):
-            raise RepairFailed(f"stream {min(left)} has no leader")
-        return Record(key, tuple(found), await read_full(self.account, self.servers))
+            if not left:
+                return Record(key, tuple(found), await read_full(self.account, self.servers))
+            self.account.require_open("cannot record the streams")
+        raise RepairFailed(f"stream {min(left)} has no leader")
 
     async def _read(self, key: str, names: set[str]) -> Reading:
         copies: dict[str, dict[str, StreamCopy]] = {}
-        if self.servers is not None:
-            # by account: the paging of all accounts misses some on 2.10.25 to 2.11.1
-            options = {"streams": True, "consumer": True, "config": True}
-            for server, data in (await self.servers.ask(f"$SYS.REQ.ACCOUNT.{key}.JSZ", options)).items():
-                for each in data.get("stream_detail") or ():
-                    if each["name"] in names:
-                        copy = stream_copy(each, each.get("consumer_detail") or (), server)
-                        copies.setdefault(each["name"], {})[server] = copy
         absent: set[str] = set()
-        turns = asyncio.Semaphore(scaling.AT_ONCE)
+        # the comparison reports what could not be read
+        with suppress(RequestFailed):
+            for server, streams in (await self.servers.streams(key) if self.servers else {}).items():
+                for each in streams:
+                    if each.name in names:
+                        copies.setdefault(each.name, {})[server] = each.as_copy(server)
 
         async def ask_leader(name: str) -> None:
-            async with turns:
-                with suppress(RepairFailed, RepairUncertain):
-                    info = await self.account.ask(f"$JS.API.STREAM.INFO.{name}")
-                    if error_code(info) == _NO_STREAM:
-                        absent.add(name)
-                    elif self.servers is None and not error_code(info):
-                        copy = await record_stream(self.account, info)
-                        copies[name] = {copy.leader: copy} if copy.leader else {}
+            with suppress(RequestFailed):
+                if await self.account.find_stream(name, patience=0) is None:
+                    absent.add(name)
+                elif self.servers is None:
+                    copy = await record_stream(self.account, name, patience=0)
+                    copies[name] = {copy.leader: copy} if copy.leader else {}
 
-        await asyncio.gather(*map(ask_leader, names - copies.keys()))
+        await scaling.for_each(ask_leader, names - copies.keys())
         return Reading(copies, frozenset(absent), has_followers=self.servers is not None)
 
     async def _mend(
@@ -244,7 +217,7 @@ class Ledger(Struct, frozen=True):
         if Kind.MISSING in kinds:
             return False
         is_damaged = bool(kinds & {Kind.MESSAGES, Kind.POSITION})
-        if not is_damaged and mark_of((await scaling.read_info(self.account, name))["config"]):
+        if not is_damaged and mark_of((await self.account.stream(name)).config):
             self.tell(f"finishing the scaling of stream {name}")
             await scaling.scale(self.account, name, wanted)
             return True
@@ -255,7 +228,7 @@ class Ledger(Struct, frozen=True):
         # a new leader could be a copy that lacks messages
         if Kind.STALLED in kinds and not is_damaged and wanted > 1:
             self.tell(f"{found[0].text}; changing its leader")
-            await scaling.step_down(self.account, name)
+            await step_down(self.account, name)
             return True
         return False
 
@@ -267,7 +240,7 @@ class Ledger(Struct, frozen=True):
         if not holder:
             return ""
         for consumer in dict.fromkeys(("", *(each.consumer for each in found if each.kind is Kind.POSITION))):
-            if not await scaling.lead(self.account, holder, before.name, consumer):
+            if not await move_leader(self.account, before.name, consumer, to=holder):
                 return ""
         # followers were compared with the former leader only
         again = await replace(self, seconds=0.0).compare(replace(record, streams=(before,)), replicas)

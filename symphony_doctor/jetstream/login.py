@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import logging
 import ssl
 from collections.abc import AsyncIterator, Iterable, Mapping
@@ -14,12 +13,18 @@ import nats.errors
 from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
+from nats.aio.msg import Msg
+from nats.protocol.parser import PERMISSIONS_ERR
 
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.connection import RESPONSE, server_reason
+from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.sources.deadline import Deadline, describe_connection_error, format_address
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
+from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
 logging.getLogger("nats").addHandler(logging.NullHandler())
@@ -40,9 +45,60 @@ class Endpoint(Struct, frozen=True):
     """that of kubectl"""
 
 
+class _Client(Client):
+    """The client of nats-py, which keeps what the server reports after the login.
+
+    It overrides private methods, so ``pyproject.toml`` limits the versions of nats-py.
+    """
+
+    reason: Exception | None = None
+    """the server's last ``-ERR``, which nats-py replaces when the socket closes"""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._denied: set[str] = set()
+
+    @property
+    def last_error(self) -> Exception | None:
+        return self.reason or self._err
+
+    async def request(self, subject: str, *arguments: Any, **options: Any) -> Msg:  # noqa: ANN401 - passed on
+        try:
+            return await super().request(subject, *arguments, **options)
+        except TimeoutError:
+            if subject.lower() in self._denied:
+                raise RequestFailed("permissions violation for this user", None, subject) from None
+            raise
+
+    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:  # noqa: FBT001, FBT002
+        # only a later INFO has the limits of the account and the user (client.go, generateClientInfoJSON)
+        if info.get("max_payload", -1) >= 0:
+            self._max_payload = info["max_payload"]
+        await super()._process_info(info, initial_connection)
+
+    async def _process_err(self, err_msg: str) -> None:
+        if PERMISSIONS_ERR in err_msg:
+            self._denied.update(err_msg.split('"')[1:2])
+        else:
+            self.reason = nats.errors.Error(err_msg)
+        await super()._process_err(err_msg)
+
+    async def _close(self, status: int, do_cbs: bool = True) -> None:  # noqa: FBT001, FBT002
+        # a request would wait for its timeout, which is minutes at the end of an upload
+        for response in self._resp_map.values():
+            if not response.done():
+                response.set_exception(nats.errors.ConnectionClosedError())
+        await super()._close(status, do_cbs)
+
+
 @contextlib.asynccontextmanager
-async def connect(endpoints: Iterable[Endpoint], login: Credentials, seconds: float) -> AsyncIterator[Client]:
-    """Connect to the first server that accepts the login. Raises ``RepairRefused`` if none does."""
+async def connect(
+    endpoints: Iterable[Endpoint], login: Credentials, seconds: float, **own_user: str
+) -> AsyncIterator[JetStream]:
+    """Connect to the first server that accepts the login. Raises ``RepairRefused`` if none does.
+
+    ``own_user`` has ``user`` and ``password`` for a server that the doctor has started. No other gets a password.
+    """
     tried: list[str] = []
     for endpoint in endpoints:
         async with contextlib.AsyncExitStack() as stack:
@@ -50,16 +106,18 @@ async def connect(endpoints: Iterable[Endpoint], login: Credentials, seconds: fl
             if isinstance(reachable, Missing):
                 tried.append(reachable.why)
                 continue
-            client = Client()
+            client = _Client()
             stack.push_async_callback(_close, client)
             try:
                 async with asyncio.timeout(seconds):
-                    await client.connect(**_options(reachable, login, seconds))
-                    await _check_account(client, login)
-            except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError) as error:
-                tried.append(f"{endpoint.address}: {_words(error)}")
+                    await client.connect(**_options(reachable, login, seconds, own_user))
+                    await client.flush()  # the INFO with the user's limit follows the first PONG
+                    if login.made is None and not own_user:
+                        await _check_account(JetStream(client, seconds), login)
+            except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
+                tried.append(f"{endpoint.address}: {_words(client.reason or error)}")
                 continue
-            yield client
+            yield JetStream(client, max(seconds, RESPONSE))
             return
     raise RepairRefused(f"cannot log in to any server: {'; '.join(tried) or 'no known address'}")
 
@@ -73,7 +131,7 @@ async def _reachable(endpoint: Endpoint, seconds: float, stack: contextlib.Async
     return found if isinstance(found, Missing) else replace(endpoint, address=format_address(*found[0][1:]))
 
 
-def _options(endpoint: Endpoint, login: Credentials, seconds: float) -> dict[str, Any]:
+def _options(endpoint: Endpoint, login: Credentials, seconds: float, own_user: dict[str, str]) -> dict[str, Any]:
     options: dict[str, Any] = {
         "servers": [f"{'tls' if endpoint.tls else 'nats'}://{endpoint.address}"],
         "name": "symphony-doctor repair",
@@ -86,17 +144,14 @@ def _options(endpoint: Endpoint, login: Credentials, seconds: float) -> dict[str
     if endpoint.tls is not None:
         options["tls"] = endpoint.tls
         options["tls_handshake_first"] = endpoint.tls_first
-    return options | sign_in(login)
+    return options | sign_in(login) | own_user
 
 
-async def _check_account(client: Client, login: Credentials) -> None:
+async def _check_account(client: JetStream, login: Credentials) -> None:
     """Verify that supplied credentials belong to the expected account. Temporary users may not send this request."""
-    if login.made is not None:
-        return
-    reply = await client.request("$SYS.REQ.USER.INFO", b"", timeout=60)
-    account = (json.loads(reply.data).get("data") or {}).get("account")
-    if account != login.account:
-        raise ValueError("the credentials belong to a different account")
+    user = (await client.read("$SYS.REQ.USER.INFO", Envelope[UserInfo], patience=0)).data
+    if user is None or user.account != login.account:
+        raise RequestFailed("the credentials belong to a different account")
 
 
 async def _close(client: Client) -> None:
@@ -106,12 +161,15 @@ async def _close(client: Client) -> None:
 
 
 def _words(error: BaseException) -> str:
-    text = str(error).lower()
-    if "authorization" in text or "authentication" in text:
-        return "rejected the credentials"
+    text = server_reason(error)
+    if "authorization" in text.lower() or "authentication" in text.lower():
+        return f"rejected the credentials ({text})"
     if isinstance(error, OSError) and not isinstance(error, TimeoutError):
         return describe_connection_error(error)
-    return "timed out" if isinstance(error, TimeoutError) else type(error).__name__
+    if isinstance(error, TimeoutError):
+        return "timed out"
+    # the message of another error can quote the credentials
+    return text if isinstance(error, nats.errors.Error | RequestFailed) else type(error).__name__
 
 
 async def _ignore(_error: Exception) -> None:

@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from collections.abc import Iterable
+from typing import Final
 
-import msgspec
 from msgspec import Struct, field
-from nats.aio.client import Client
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, newest, trusted_jwts
-from symphony_doctor.jetstream.connection import ask_servers
-from symphony_doctor.sources.nats.monitoring import Envelope, Failure
+from symphony_doctor.jetstream.client import JetStream
 
-T = TypeVar("T")
-
-_UPDATE: Final = "$SYS.REQ.CLAIMS.UPDATE"
+UPDATE: Final = "$SYS.REQ.CLAIMS.UPDATE"
 _VARZ: Final = "$SYS.REQ.SERVER.PING.VARZ"
-_LOOKUP: Final = "$SYS.REQ.ACCOUNT.{}.CLAIMS.LOOKUP"
-SUBJECTS: Final = (_VARZ, _LOOKUP.format("*"), _UPDATE)
+LOOKUP: Final = "$SYS.REQ.ACCOUNT.{}.CLAIMS.LOOKUP"
+SUBJECTS: Final = (_VARZ, LOOKUP.format("*"), UPDATE)
 """The subjects that a user of the system account must be allowed to publish to."""
-
-_SECONDS: Final = 3.0
 
 
 class _OperatorClaims(Struct):
@@ -46,10 +39,6 @@ class _Varz(Struct):
             for each in self.trusted_operators_claim or ()
             for key in (*(each.nats.signing_keys or ()), *(() if each.nats.strict_signing_key_usage else (each.sub,)))
         )
-
-
-class _Updated(Struct):
-    error: Failure | None = None
 
 
 class Copies(Struct, frozen=True):
@@ -84,16 +73,14 @@ class Copies(Struct, frozen=True):
         return newest(self.jwts(files))
 
 
-async def read_copies(system: Client, account: str) -> Copies:
+async def read_copies(system: JetStream, account: str) -> Copies:
     """Query the account's JWT and the trusted operators from the connected server and all its route peers."""
 
-    def varz(reply: bytes) -> _Varz:
-        return msgspec.json.decode(reply, type=Envelope[_Varz]).data or _Varz()
+    def size(found: Iterable[_Varz | None]) -> int:
+        return 1 + max((each.remotes for each in found if each), default=0)
 
-    def size(found: list[_Varz]) -> int:
-        return 1 + max((each.remotes for each in found), default=0)
-
-    states = await _ask_all(system, _VARZ, b"", varz, size)
+    responses = await system.servers(_VARZ, _Varz, enough=lambda found: len(found) >= size(found.values()))
+    states = [each or _Varz() for each in responses.values()]
     held = await look_up(system, account, size(states))
     return Copies(
         account=account,
@@ -107,21 +94,13 @@ async def read_copies(system: Client, account: str) -> Copies:
     )
 
 
-async def look_up(system: Client, account: str, servers: int) -> list[bytes]:
+async def look_up(system: JetStream, account: str, servers: int) -> list[bytes]:
     """Return the response of each resolver to a request for an account's JWT; it is empty without a JWT."""
-    return await _ask_all(system, _LOOKUP.format(account), b"", bytes, lambda _: servers)
+    return await system.read_all(LOOKUP.format(account), None, lambda got: len(got) >= servers)
 
 
-async def push(system: Client, jwt: Jwt, servers: int) -> str:
-    """Push a JWT to all resolvers. Return an empty string if all confirm it, else the reason."""
-    read = msgspec.json.Decoder(_Updated).decode
-    answers = await _ask_all(system, _UPDATE, jwt.text.encode(), read, lambda _: servers)
-    refusal = next((each.error.description or "refused" for each in answers if each.error), "")
-    return refusal or (f"{len(answers)} of {servers} servers responded" if len(answers) < servers else "")
-
-
-async def _ask_all(
-    system: Client, subject: str, payload: bytes, read: Callable[[bytes], T], expected: Callable[[list[T]], int]
-) -> list[T]:
-    """Send a request to all servers, and return the responses when all have arrived or the timeout passes."""
-    return await ask_servers(system, subject, payload, read, lambda got: len(got) >= expected(got), _SECONDS) or []
+async def push(system: JetStream, jwt: Jwt, servers: int) -> None:
+    """Push a JWT to all resolvers. Raises ``JwtChangeError`` unless all confirm it, and ``RequestFailed``."""
+    confirmed, refusals = await system.change_all(UPDATE, jwt.text.encode(), servers)
+    if refusals or confirmed < servers:
+        raise JwtChangeError(refusals[0] if refusals else f"{confirmed} of {servers} servers responded")

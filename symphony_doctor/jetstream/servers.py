@@ -1,43 +1,24 @@
-"""Requests for a join: the state of servers and streams, and calls to the JetStream API."""
+"""The reports of single servers on their state and on all their streams. Join records store them."""
 
 from __future__ import annotations
 
-import asyncio
-import json
-import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable
 from typing import Any, Final
 
-import nats.errors
 from msgspec import Struct
 from msgspec.structs import replace
-from nats.aio.client import Client
 
-from symphony_doctor.errors import DoctorError
-from symphony_doctor.jetstream.connection import ask_servers
-from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable, upstreams
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.responses import ConsumerInfo, Group, Jsz, StreamInfo
+from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable
 
 _PAGE: Final = 256
 _ALL: Final = 2**31 - 1
-_POLL: Final = 0.25
-_ANSWER: Final = 5.0
 _LISTING: Final = 30.0
 
-_TRANSIENT: Final = frozenset({10004, 10005, 10008, 10009, 10023, 10035, 10039, 10049, 10076, 10118})
-"""Temporary errors of the JetStream API while the cluster forms (jetstream errors.json)."""
 
 _MEMORY: Final = "memory"
-
-
-class RequestFailed(DoctorError):  # noqa: N818 - named by what it is
-    """A server refused a request or did not respond. The message names the stream or the server, and the response."""
-
-    exit_code = 1
-
-    def __init__(self, message: str, code: int | None = None) -> None:
-        super().__init__(message)
-        self.code = code
-        """the error code of the JetStream API"""
 
 
 class ConsumerRecord(Struct, frozen=True):
@@ -132,34 +113,38 @@ class ServerState(Struct, frozen=True):
     tags: tuple[str, ...] = ()
 
 
-async def read_state(system: Client, server: str) -> ServerState | None:
+class _Varz(Struct):
+    server_id: str
+    version: str = ""
+    tags: tuple[str, ...] = ()
+
+
+async def read_state(system: JetStream, server: str) -> ServerState | None:
     """Query the state of one server by its name; ``None`` if it does not respond."""
-    varz = await _ask_server(system, server, "VARZ")
-    jsz = await _ask_server(system, server, "JSZ")
+    varz, jsz = await system.server(server, "VARZ", _Varz), await system.server(server, "JSZ", Jsz)
     if varz is None or jsz is None:
         return None
-    meta = jsz.get("meta_cluster") or {}
-    replicas = meta.get("replicas") or []
+    meta = jsz.meta_cluster or Group()
     return ServerState(
-        name=varz["server_name"],
-        id=varz["server_id"],
-        version=varz.get("version", ""),
-        leader=meta.get("leader", ""),
-        peers=tuple(each["name"] for each in replicas if each.get("current") and not each.get("offline")),
-        size=meta.get("cluster_size", 0),
-        is_clustered=bool(meta),
-        tags=tuple(varz.get("tags") or ()),
+        name=server,
+        id=varz.server_id,
+        version=varz.version,
+        leader=meta.leader,
+        peers=tuple(each.name for each in meta.replicas if each.is_current),
+        size=meta.cluster_size,
+        is_clustered=jsz.meta_cluster is not None,
+        tags=varz.tags,
     )
 
 
-async def read_streams(system: Client, server: str) -> tuple[StreamRecord, ...]:
+async def read_streams(system: JetStream, server: str) -> tuple[StreamRecord, ...]:
     """Return all streams of all accounts that a server has, with their consumers."""
 
-    async def accounts(**options: object) -> dict[str, list[Any]]:
-        answer = await _ask_server(system, server, "JSZ", {"accounts": True, **options}, seconds=_LISTING)
+    async def accounts(**options: object) -> dict[str, tuple[StreamInfo, ...]]:
+        answer = await system.server(server, "JSZ", Jsz, _LISTING, accounts=True, **options)
         if answer is None:
             raise RequestFailed(f"{server} does not list its streams")
-        return {each["id"]: each.get("stream_detail") or [] for each in answer.get("account_details") or ()}
+        return {each.id: each.stream_detail for each in answer.account_details}
 
     details = {"streams": True, "consumer": True, "config": True}
     found = await accounts(**details, limit=_PAGE)
@@ -173,7 +158,7 @@ async def read_streams(system: Client, server: str) -> tuple[StreamRecord, ...]:
     return tuple(_record(server, account, detail) for account, streams in found.items() for detail in streams)
 
 
-async def read_all_streams(system: Client, servers: Iterable[str]) -> tuple[StreamRecord, ...]:
+async def read_all_streams(system: JetStream, servers: Iterable[str]) -> tuple[StreamRecord, ...]:
     """Return the streams of several servers, each once: with the state of its leader, and the consumers of all."""
     found: dict[tuple[str, str], StreamRecord] = {}
     for server in servers:
@@ -182,89 +167,38 @@ async def read_all_streams(system: Client, servers: Iterable[str]) -> tuple[Stre
     return tuple(found.values())
 
 
-def _record(server: str, account: str, detail: Mapping[str, Any]) -> StreamRecord:
-    state, cluster = detail["state"], detail.get("cluster") or {}
-    replicas = cluster.get("replicas") or []
-    late = tuple(each["name"] for each in replicas if not each.get("current") or each.get("offline"))
+def _record(server: str, account: str, info: StreamInfo) -> StreamRecord:
+    # without the internal consumers that servers create for mirrors and sources
+    consumers = (each for each in info.consumer_detail if each.config and not each.config.get("direct"))
     return StreamRecord(
         account=account,
-        name=detail["name"],
-        config=detail["config"],
-        messages=state["messages"],
-        first=state["first_seq"],
-        last=state["last_seq"],
-        consumers=tuple(_consumers(server, detail.get("consumer_detail") or ())),
-        leader=cluster.get("leader") or ("" if replicas else server),
-        copies={server: state["last_seq"]},
-        created=detail.get("created", ""),
-        size=state["bytes"],
-        silent=upstreams(detail),
-        late=late,
+        name=info.name,
+        config=info.config,
+        messages=info.state.messages,
+        first=info.state.first_seq,
+        last=info.state.last_seq,
+        consumers=tuple(_consumer(server, each) for each in consumers),
+        leader=info.servers(server)[0],
+        copies={server: info.state.last_seq},
+        created=info.created,
+        size=info.state.bytes,
+        silent=info.silent,
+        late=tuple(each.name for each in info.cluster.replicas if not each.is_current),
     )
 
 
-def _consumers(server: str, details: Iterable[Mapping[str, Any]]) -> Iterator[ConsumerRecord]:
-    for each in details:
-        config = each.get("config") or {}
-        # skip the internal consumers that servers create for mirrors and sources
-        if config and not config.get("direct"):
-            leader, acknowledged = (each.get("cluster") or {}).get("leader") or "", each["ack_floor"]["stream_seq"]
-            yield ConsumerRecord(
-                name=each["name"],
-                config=config,
-                acknowledged=acknowledged,
-                delivered=each["delivered"]["stream_seq"],
-                leader=leader,
-                is_by_leader=leader in {"", server},
-                copies={server: acknowledged},
-                created=each.get("created", ""),
-                counts=(each["ack_floor"]["consumer_seq"], each["delivered"]["consumer_seq"]),
-            )
-
-
-async def ask_jetstream(
-    client: Client, subject: str, body: Mapping[str, Any], *, seconds: float = 30.0
-) -> dict[str, Any]:
-    """Send a JetStream API request, and retry temporary errors for ``seconds``. Raises ``RequestFailed``."""
-    until = time.monotonic() + seconds
-    payload = json.dumps(body).encode() if body else b""
-    while True:
-        try:
-            reply = await client.request(f"$JS.API.{subject}", payload, timeout=_ANSWER)
-            answer: dict[str, Any] = json.loads(reply.data)
-        except nats.errors.NoRespondersError:
-            text = "no server responds"
-        except (TimeoutError, nats.errors.Error, OSError) as error:
-            if not client.is_connected:
-                raise RequestFailed(f"{subject}: the connection was lost") from None
-            text = "no response" if isinstance(error, TimeoutError) else type(error).__name__
-        else:
-            error_ = answer.get("error")
-            if error_ is None:
-                return answer
-            text = f"{error_.get('description', 'refused')} ({error_.get('err_code')})"
-            if error_.get("err_code") not in _TRANSIENT:
-                raise RequestFailed(f"{subject}: {text}", error_.get("err_code"))
-        if time.monotonic() > until:
-            raise RequestFailed(f"{subject}: {text}")
-        await asyncio.sleep(_POLL)
-
-
-async def _ask_server(
-    system: Client, server: str, endpoint: str, options: Mapping[str, Any] | None = None, *, seconds: float = 2.0
-) -> dict[str, Any] | None:
-    """Query a monitoring endpoint of one server by its name; ``None`` if it does not respond."""
-    body = json.dumps({"server_name": server, "exact_match": True, **(options or {})}).encode()
-
-    def is_there(answers: list[Any]) -> bool:
-        # before 2.12, each server responds whose name contains this one
-        return bool(answers) and answers[-1]["server"]["name"] == server
-
-    # a request is lost while the routes to a new server are still being made
-    subject, silence = f"$SYS.REQ.SERVER.PING.{endpoint}", min(seconds / 2, _ANSWER)
-    answers = await ask_servers(system, subject, body, json.loads, is_there, seconds, repeat_after=silence) or []
-    data = answers[-1].get("data") if is_there(answers) else None
-    return data if isinstance(data, dict) else None
+def _consumer(server: str, info: ConsumerInfo) -> ConsumerRecord:
+    return ConsumerRecord(
+        name=info.name,
+        config=info.config,
+        acknowledged=info.ack_floor.stream_seq,
+        delivered=info.delivered.stream_seq,
+        leader=info.cluster.leader,
+        is_by_leader=info.cluster.leader in {"", server},
+        copies={server: info.ack_floor.stream_seq},
+        created=info.created,
+        counts=(info.ack_floor.consumer_seq, info.delivered.consumer_seq),
+    )
 
 
 def _joined(one: StreamRecord, other: StreamRecord) -> StreamRecord:

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec import Struct
-from nats.aio.client import Client
 
 from symphony_doctor.formats.backup_manifest import SavedConsumer
-from symphony_doctor.jetstream.servers import ask_jetstream
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.responses import ConsumerInfo, Page, StreamInfo
 from symphony_doctor.safety.ledger import is_durable
-
-NOT_FOUND: Final = 10059
 
 ELECTION: Final = 12.0
 """Seconds to wait for a leader."""
@@ -25,32 +22,22 @@ _STATE: Final = ("messages", "bytes", "first_seq", "last_seq", "first_ts", "last
 class LiveStream(Struct, frozen=True):
     """STREAM.INFO, and CONSUMER.INFO of each durable consumer. ``unanswered`` are consumers without a leader."""
 
-    info: dict[str, Any]
-    consumers: tuple[dict[str, Any], ...] = ()
+    info: StreamInfo
+    consumers: tuple[ConsumerInfo, ...] = ()
     unanswered: tuple[str, ...] = ()
-
-    @property
-    def config(self) -> dict[str, Any]:
-        """Return the stream's configuration."""
-        return dict(self.info["config"])
-
-    @property
-    def last(self) -> int:
-        """Return the last sequence."""
-        return int(self.info["state"]["last_seq"])
 
     @property
     def saved_consumers(self) -> tuple[SavedConsumer, ...]:
         """Return the consumers as the manifest has them."""
         return tuple(
             SavedConsumer(
-                name=each["name"],
-                config=each["config"],
-                acknowledged=each["ack_floor"]["stream_seq"],
-                delivered=each["delivered"]["stream_seq"],
-                created=each.get("created", ""),
-                pending=each.get("num_ack_pending", 0),
-                deliveries=each["delivered"]["consumer_seq"],
+                name=each.name,
+                config=each.config,
+                acknowledged=each.ack_floor.stream_seq,
+                delivered=each.delivered.stream_seq,
+                created=each.created,
+                pending=each.num_ack_pending,
+                deliveries=each.delivered.consumer_seq,
             )
             for each in self.consumers
         )
@@ -62,30 +49,17 @@ class LiveStream(Struct, frozen=True):
         Messages never change and sequences only grow, so every deletion changes the counts. ``created`` distinguishes a
         stream from an earlier one of the same name.
         """
-        state = [self.info["state"].get(key) for key in _STATE]
-        content = msgspec.json.encode((self.info["created"], self.config, state, self.saved_consumers), order="sorted")
+        state = [getattr(self.info.state, key) for key in _STATE]
+        parts = self.info.created, self.info.config, state, self.saved_consumers
+        content = msgspec.json.encode(parts, order="sorted")
         return "" if self.unanswered else hashlib.sha256(content).hexdigest()
 
 
-async def read_stream(client: Client, name: str, seconds: float = ELECTION) -> LiveStream:
-    """Query a stream and its consumers. Raises ``RequestFailed``, with the code ``NOT_FOUND`` if it does not exist."""
-    info = await ask_jetstream(client, f"STREAM.INFO.{name}", {}, seconds=seconds)
-    if not info["state"].get("consumer_count"):
+async def read_stream(client: JetStream, name: str, seconds: float = ELECTION) -> LiveStream:
+    """Query a stream and its consumers. Raises ``RequestFailed``, with the code ``NO_STREAM`` if it does not exist."""
+    info = await client.stream(name, seconds)
+    if not info.state.consumer_count:
         return LiveStream(info)
-    found, unanswered = await read_pages(client, f"CONSUMER.LIST.{name}", "consumers")
-    durable = {each["name"]: each for each in found if is_durable(each["config"]) and not each["config"].get("direct")}
+    found, unanswered = await client.pages(f"$JS.API.CONSUMER.LIST.{name}", Page[ConsumerInfo], ELECTION)
+    durable = {each.name: each for each in found if is_durable(each.config)}
     return LiveStream(info, tuple(durable[each] for each in sorted(durable)), tuple(unanswered))
-
-
-async def read_pages(client: Client, subject: str, key: str) -> tuple[list[Any], list[str]]:
-    """Return all items of a paged list, and the names of those that did not respond. Raises ``RequestFailed``."""
-    found: list[Any] = []
-    unanswered: list[str] = []
-    offset = 0
-    while True:
-        page: Mapping[str, Any] = await ask_jetstream(client, subject, {"offset": offset}, seconds=ELECTION)
-        found += page.get(key) or ()
-        unanswered += page.get("missing") or ()
-        offset += page["limit"]
-        if offset >= page["total"] or not page["limit"]:
-            return found, unanswered

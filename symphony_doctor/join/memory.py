@@ -7,8 +7,7 @@ Until the restore, a placeholder stream has its name, because a client that recr
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -16,22 +15,20 @@ from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
-from nats.aio.client import Client
 
-from symphony_doctor.jetstream.servers import (
-    ConsumerRecord,
-    RequestFailed,
-    ServerState,
-    StreamRecord,
-    ask_jetstream,
-)
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.closing import close_stream, closed, is_closed
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.scaling import for_each
+from symphony_doctor.jetstream.servers import ConsumerRecord, ServerState, StreamRecord
 from symphony_doctor.jetstream.stream_backup import back_up, last_sequence, restore
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
+from symphony_doctor.polling import poll
 from symphony_doctor.safety.scaling import version_numbers
 
-_HELD: Final = "_symphony_doctor.held"
-_PLACEHOLDER: Final = "_symphony_doctor.placeholder"
+_HELD: Final = "held"
+_PLACEHOLDER: Final = "placeholder"
 _BACKS_UP_MEMORY: Final = (2, 15)
 _PAUSE: Final = timedelta(hours=1)
 _IN_FLIGHT: Final = 0.5
@@ -41,8 +38,6 @@ _ASSIGNED: Final = 20.0
 """Seconds after which a consumer that is missing was deleted by a client."""
 
 _POLL: Final = 0.2
-_NOT_FOUND: Final = 10059
-_NO_CONSUMER: Final = 10014
 
 
 class NamedLoss(Struct, frozen=True):
@@ -132,54 +127,46 @@ def placeholder(stream: StreamRecord) -> dict[str, Any]:
     """Return the configuration of an empty stream that accepts no message."""
     # an account can require max_bytes
     kept: dict[str, Any] = {key: stream.config[key] for key in ("name", "storage", "max_bytes") if key in stream.config}
-    return {**kept, "subjects": [f"{_PLACEHOLDER}.{stream.name}"], "num_replicas": 1}
+    return closed({**kept, "num_replicas": 1}, _PLACEHOLDER)
 
 
-def _is(kind: str, config: Mapping[str, Any]) -> bool:
-    return config.get("subjects") == [f"{kind}.{config.get('name')}"]
-
-
-async def hold(client: Client, streams: Iterable[StreamRecord]) -> None:
+async def hold(client: JetStream, streams: Iterable[StreamRecord]) -> None:
     """Freeze streams for their backup: detach their subjects and pause their durable consumers."""
-    is_paused = False
-    for stream in streams:
+    end = (datetime.now(UTC) + _PAUSE).isoformat()
+
+    async def freeze(stream: StreamRecord) -> None:
         if stream.config.get("subjects") and not stream.config.get("sealed"):
-            config = {
-                key: value for key, value in stream.config.items() if key not in {"republish", "subject_transform"}
-            }
-            config["subjects"] = [f"{_HELD}.{stream.name}"]
-            await ask_jetstream(client, f"STREAM.UPDATE.{stream.name}", config)
-        until = (datetime.now(UTC) + _PAUSE).isoformat()
-        for each in stream.consumers:
-            if each.is_durable:
-                await _pause(client, stream.name, each.name, until)
-                is_paused = True
-    if is_paused:
-        await asyncio.sleep(_IN_FLIGHT)
+            await close_stream(client, closed({**stream.config, "republish": None}, _HELD))
+        durable = [each.name for each in stream.consumers if each.is_durable]
+        for name in durable:
+            await client.pause_consumer(stream.name, name, end)
+        await asyncio.sleep(_IN_FLIGHT if durable else 0)
+
+    await for_each(freeze, streams)
 
 
-async def carry_out(client: Client, stream: StreamRecord, path: Path) -> None:
+async def carry_out(client: JetStream, stream: StreamRecord, path: Path) -> None:
     """Back up a held stream. If only its placeholder exists, the earlier backup stays."""
-    info = await stream_info(client, stream.name)
-    if info is not None and not _is(_PLACEHOLDER, info["config"]):
-        await back_up(client, stream.name, path)
+    info = await client.find_stream(stream.name)
+    if info is not None and not is_closed(info.config, _PLACEHOLDER):
+        await back_up(client, info, path)
 
 
-async def bring_back(client: Client, stream: StreamRecord, path: Path) -> str:
+async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str:
     """Unfreeze a stream, or restore it if its server restarted. Return a sentence on any loss, else ""."""
-    info = await stream_info(client, stream.name)
+    info = await client.find_stream(stream.name)
     last = last_sequence(path)
-    if info is not None and (_is(_PLACEHOLDER, info["config"]) or (last and not info["state"]["last_seq"])):
-        await ask_jetstream(client, f"STREAM.DELETE.{stream.name}", {})
+    if info is not None and (is_closed(info.config, _PLACEHOLDER) or (last and not info.state.last_seq)):
+        await client.delete_stream(stream.name, info)
         info = None
     if info is None and last is None:
         await create_again(client, stream)
         return f"stream {stream.name} is empty: its server stopped before it had a backup" if stream.last else ""
     if info is None:
         await restore(client, {**stream.config, "num_replicas": 1}, path)
-    elif _is(_HELD, info["config"]):
-        await ask_jetstream(client, f"STREAM.UPDATE.{stream.name}", stream.config)
-    elif info["state"]["last_seq"] < (last or 0):
+    elif is_closed(info.config, _HELD):
+        await client.update_stream(stream.config)
+    elif info.state.last_seq < (last or 0):
         return f"a client created stream {stream.name} again before it was restored. Its backup is {path}"
     for each in stream.consumers:
         if each.is_durable:
@@ -187,57 +174,31 @@ async def bring_back(client: Client, stream: StreamRecord, path: Path) -> str:
     return ""
 
 
-async def create_again(client: Client, stream: StreamRecord) -> None:
+async def create_again(client: JetStream, stream: StreamRecord) -> None:
     """Create an empty stream with its durable consumers, unless a client has done so."""
-    if await stream_info(client, stream.name) is None:
+    if await client.find_stream(stream.name) is None:
         config = {**stream.config, "num_replicas": 1}
-        await ask_jetstream(client, f"STREAM.CREATE.{stream.name}", {**config, "sealed": False})
+        await client.create_stream({**config, "sealed": False})
         if config.get("sealed"):
-            await ask_jetstream(client, f"STREAM.UPDATE.{stream.name}", config)
+            await client.update_stream(config)
     await create_consumers(client, stream)
 
 
-async def create_consumers(client: Client, stream: StreamRecord) -> None:
+async def create_consumers(client: JetStream, stream: StreamRecord) -> None:
     """Recreate the durable consumers that were in memory when their server stopped."""
     for each in stream.consumers:
-        if each.is_durable and not (stream.is_file and each.is_kept):
-            subject = f"{stream.name}.{each.name}"
-            try:
-                await ask_jetstream(client, f"CONSUMER.INFO.{subject}", {})
-            except RequestFailed:
-                config = {**each.config, "num_replicas": min(1, each.config.get("num_replicas", 0))}
-                body = {"stream_name": stream.name, "config": config}
-                await ask_jetstream(client, f"CONSUMER.DURABLE.CREATE.{subject}", body)
+        is_lost = each.is_durable and not (stream.is_file and each.is_kept)
+        if is_lost and await client.find_consumer(stream.name, each.name) is None:
+            replicas = min(1, each.config.get("num_replicas", 0))
+            await client.create_consumer(stream.name, {**each.config, "num_replicas": replicas})
 
 
-async def _pause(client: Client, stream: str, consumer: str, until: str | None) -> bool:
-    """Pause a consumer until a time, or resume it with ``None``. Return false if it does not exist."""
-    try:
-        await ask_jetstream(client, f"CONSUMER.PAUSE.{stream}.{consumer}", {"pause_until": until})
-    except RequestFailed as error:
-        if error.code != _NO_CONSUMER:
-            raise
-        return False
-    return True
-
-
-async def _resume(client: Client, stream: str, consumer: ConsumerRecord) -> None:
+async def _resume(client: JetStream, stream: str, consumer: ConsumerRecord) -> None:
     """End the pause of ``hold``. A cluster confirms a restore before it has assigned the consumers."""
-    wanted, until = consumer.config.get("pause_until"), time.monotonic() + _ASSIGNED
-    while time.monotonic() < until:
-        if await _pause(client, stream, consumer.name, wanted):
-            with suppress(RequestFailed):
-                info = await ask_jetstream(client, f"CONSUMER.INFO.{stream}.{consumer.name}", {})
-                if info["config"].get("pause_until") == wanted:
-                    return
-        await asyncio.sleep(_POLL)
-
-
-async def stream_info(client: Client, stream: str) -> dict[str, Any] | None:
-    """Return STREAM.INFO; ``None`` if the stream does not exist."""
-    try:
-        return await ask_jetstream(client, f"STREAM.INFO.{stream}", {})
-    except RequestFailed as error:
-        if error.code == _NOT_FOUND:
-            return None
-        raise
+    wanted = consumer.config.get("pause_until")
+    async for _ in poll(_ASSIGNED, _POLL):
+        await client.pause_consumer(stream, consumer.name, wanted)
+        with suppress(RequestFailed):
+            info = await client.find_consumer(stream, consumer.name)
+            if info is not None and info.config.get("pause_until") == wanted:
+                return

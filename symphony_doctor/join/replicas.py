@@ -9,13 +9,11 @@ from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
-from nats.aio.client import Client
 
 from symphony_doctor.jetstream import scaling
-from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.servers import StreamRecord
-from symphony_doctor.join.memory import stream_info
 from symphony_doctor.join.record import JoinRecord
 from symphony_doctor.join.site import Site, Tell, together, with_own_data
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
@@ -23,13 +21,9 @@ from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
 from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 from symphony_doctor.safety.preflight import Change, Room, preflight
 
-_PATIENCE: Final = 30.0
-"""Seconds in which the meta leader learns how much room the new nodes have."""
-
 _RETRY: Final = 90.0
 """Seconds within which a stream reconnects to an origin whose account was loaded later."""
 
-_ANSWER: Final = 10.0
 _REPORT: Final = 10.0
 """Seconds between two lines of progress."""
 
@@ -72,19 +66,19 @@ async def compare_with_earlier(ledger: Ledger, record: Record, replicas: Mapping
     return found
 
 
-def ledger_of(client: Client, system: Client, servers: int, tell: Tell) -> Ledger:
+def ledger_of(client: JetStream, system: JetStream, servers: int, tell: Tell) -> Ledger:
     """Return the ledger of an account. It attributes deletions to clients, since the cluster knows all streams."""
     return Ledger(
-        Connection(client, _ANSWER),
-        Servers(Connection(system, _ANSWER, _ANSWER), servers),
+        client,
+        Servers(system, servers),
         allows_deletion=True,
         tell=lambda text: tell(text[:1].upper() + text[1:]),
     )
 
 
-async def present(client: Client, streams: Sequence[StreamRecord]) -> list[str]:
+async def present(client: JetStream, streams: Sequence[StreamRecord]) -> list[str]:
     """Return the names of the streams that no client has deleted."""
-    infos = await asyncio.gather(*(stream_info(client, each.name) for each in streams))
+    infos = await asyncio.gather(*(client.find_stream(each.name) for each in streams))
     return [each.name for each, info in zip(streams, infos, strict=True) if info is not None]
 
 
@@ -98,7 +92,7 @@ class Replication:
         self._failed = False
         self.limited: dict[str, list[str]] = {}
 
-    async def run(self, system: Client) -> list[str]:
+    async def run(self, system: JetStream) -> list[str]:
         """Scale all streams, and return a sentence for each remaining difference."""
         site = self._site
         found = await self._scale_all(system)
@@ -112,7 +106,7 @@ class Replication:
                     return await self._scale_all(system)
         return found
 
-    async def _scale_all(self, system: Client) -> list[str]:
+    async def _scale_all(self, system: JetStream) -> list[str]:
         site, wanted = self._site, replicas_wanted(len(self._site.nodes))
         self.limited.clear()
         site.tell(f"Scaling each stream to {wanted} replicas")
@@ -124,7 +118,7 @@ class Replication:
         progress = _Progress(len(streams), site.tell)
         found: list[str] = []
 
-        async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
             account, ledger = own[0].account, ledger_of(client, system, len(site.nodes), site.tell)
             record = await take_record(ledger.account, account, await present(client, own), servers=ledger.servers)
             replicas = {each.name: each.config["num_replicas"] for each in record.streams}
@@ -156,13 +150,13 @@ class Replication:
         """Scale a stream, and store its resulting count in ``replicas``. Return the reason for a shortfall, or ""."""
         async with self._turns:
             try:
-                await scaling.scale(ledger.account, stream, max(wanted, replicas[stream]), patience=_PATIENCE)
+                await scaling.scale(ledger.account, stream, max(wanted, replicas[stream]))
             except RepairRefused as error:
                 return str(error)
             except (RepairFailed, RepairUncertain) as error:
                 self._failed = True
                 with suppress(RepairFailed):
-                    replicas[stream] = (await scaling.read_info(ledger.account, stream))["config"]["num_replicas"]
+                    replicas[stream] = (await ledger.account.stream(stream)).replicas
                 return str(error)
         replicas[stream] = max(wanted, replicas[stream])
         return ""

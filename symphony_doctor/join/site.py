@@ -8,21 +8,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coro
 from contextlib import asynccontextmanager
 from typing import Final
 
-import nats.errors
 from msgspec import Struct
-from nats.aio.client import Client
 
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
+from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
 from symphony_doctor.jetstream.login import Endpoint, connect
-from symphony_doctor.jetstream.servers import (
-    RequestFailed,
-    ServerState,
-    StreamRecord,
-    ask_jetstream,
-    read_all_streams,
-    read_state,
-)
+from symphony_doctor.jetstream.servers import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.configuration import NodeFiles, PlannedNode
 from symphony_doctor.join.memory import (
     bring_back,
@@ -61,12 +55,9 @@ _LOGIN: Final = 24 * 3600.0
 _PART: Final = 256
 """Streams that are recorded, changed and compared together."""
 
-_NO_MEMBER: Final = 10044
-_MEMBERS_CHANGE: Final = 10202
-"""Error codes of the JetStream API: the server is not a member, and a change of members is in progress."""
 
 Tell = Callable[[str], None]
-Work = Callable[[Client, Sequence[StreamRecord]], Awaitable[None]]
+Work = Callable[[JetStream, Sequence[StreamRecord]], Awaitable[None]]
 """A function that processes some streams of an account, with a client of that account."""
 
 Skipped = Callable[[Sequence[StreamRecord]], None]
@@ -217,7 +208,7 @@ class Site:
         return isinstance(found, tuple)
 
     @asynccontextmanager
-    async def system(self) -> AsyncIterator[Client]:
+    async def system(self) -> AsyncIterator[JetStream]:
         """Connect to the primary as a user of the system account; wait while it starts."""
         # it accepts clients only after it has loaded all streams
         until = time.monotonic() + _ANSWERS + sum(_LOAD + each.size / _LOADED_BYTES for each in self.record.streams)
@@ -230,10 +221,10 @@ class Site:
         try:
             async with connect([self._endpoint], self.access.login, self.access.seconds) as client:
                 yield client
-        except (RepairFailed, RepairRefused, RepairUncertain, nats.errors.Error) as error:
+        except (RepairFailed, RepairRefused, RepairUncertain) as error:
             raise JoinFailed(f"{self.primary.name}: {error}") from None
 
-    async def state(self, system: Client) -> ServerState:
+    async def state(self, system: JetStream) -> ServerState:
         """Return what the primary reports of itself."""
         until = time.monotonic() + _ANSWERS
         while (state := await read_state(system, self.server_name)) is None:
@@ -242,12 +233,12 @@ class Site:
             await asyncio.sleep(_POLL)
         return state
 
-    async def leader(self, system: Client) -> ServerState | None:
+    async def leader(self, system: JetStream) -> ServerState | None:
         """Return what the meta leader reports of itself, if there is one."""
         name = (await self.state(system)).leader
         return await read_state(system, name) if name else None
 
-    async def members(self, system: Client, wanted: Iterable[str] = ()) -> None:
+    async def members(self, system: JetStream, wanted: Iterable[str] = ()) -> None:
         """Wait until all nodes, or the ``wanted``, are current in the meta group; restart a new one that is late."""
         begin, restarted = time.monotonic(), False
         names = {*wanted} or {each.name for each in self.nodes}
@@ -276,7 +267,7 @@ class Site:
         quorum = loses_quorum(cluster, names) if self.record.grows else []
         return quorum + (cannot_return(cluster, names) if returns else [])
 
-    async def may_restart(self, system: Client, node: PlannedNode) -> bool:
+    async def may_restart(self, system: JetStream, node: PlannedNode) -> bool:
         """Tell whether the gate permits the restart of a node, which is known to have no only copy in memory."""
         if found := await self.objections((node,), returns=True):
             self.tell(f"Not restarting {node.name}. {found[0].text}")
@@ -286,7 +277,7 @@ class Site:
         own = await self.streams(system, (node.name,))
         return not any(each.last and each.config["num_replicas"] == 1 for each in volatile(own))
 
-    async def remove(self, system: Client, name: str) -> None:
+    async def remove(self, system: JetStream, name: str) -> None:
         """Remove a node that is down from the meta group, which gives its replicas to other nodes."""
         self.tell(f"Removing {name} from the cluster")
         until = time.monotonic() + _ANSWERS
@@ -301,14 +292,14 @@ class Site:
                 )
             await asyncio.sleep(_POLL)
 
-    async def streams(self, system: Client, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
+    async def streams(self, system: JetStream, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
         """Return the streams of some servers, by default of all nodes."""
         names = [each.name for each in self.nodes] if servers is None else servers
         return with_refills(await read_all_streams(system, names), self.record.refilled)
 
     # --- accounts ----------------------------------------------------------------------------------------------------
 
-    async def blocked_accounts(self, system: Client, streams: Sequence[StreamRecord]) -> dict[str, str]:
+    async def blocked_accounts(self, system: JetStream, streams: Sequence[StreamRecord]) -> dict[str, str]:
         """Return the accounts that have data but allow no login, each with the reason."""
         accounts = dict.fromkeys(each.account for each in with_own_data(streams))
         return {each: why for each in accounts if (why := await self.logins.obstacle(system, each))}
@@ -324,9 +315,9 @@ class Site:
             state = await self.state(system)
             answers = bool(state.leader) or not state.is_clustered
 
-            async def work(client: Client, _: Sequence[StreamRecord]) -> None:
+            async def work(client: JetStream, _: Sequence[StreamRecord]) -> None:
                 if answers:
-                    await ask_jetstream(client, "INFO", {})
+                    await client.read(ACCOUNT_INFO, object)
 
             try:
                 await self.in_accounts(system, with_own_data(self.record.streams), work, servers)
@@ -336,7 +327,7 @@ class Site:
 
     async def in_accounts(
         self,
-        system: Client,
+        system: JetStream,
         streams: Iterable[StreamRecord],
         work: Work,
         servers: int,
@@ -368,7 +359,7 @@ class Site:
 
         await together(one(account, own) for account, own in by_account.items())
 
-    async def remove_keys(self, system: Client, servers: int) -> None:
+    async def remove_keys(self, system: JetStream, servers: int) -> None:
         """Remove the temporary signing keys from all accounts. The record keeps those that may be left."""
         for account, keys in list(self.record.keys.items()):
             for key in tuple(keys):
@@ -385,7 +376,7 @@ class Site:
 
     # --- streams in memory -------------------------------------------------------------------------------------------
 
-    async def carry_out(self, system: Client, cluster: str, servers: int) -> None:
+    async def carry_out(self, system: JetStream, cluster: str, servers: int) -> None:
         """Hold and back up the recorded streams in memory, before their servers stop.
 
         Raises ``JoinFailed`` for a loss that the user has not confirmed.
@@ -401,7 +392,7 @@ class Site:
         self.record.carried, self.record.is_held = tuple(each.key for each in carried), bool(carried)
         self.save()
 
-        async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
             await hold(client, own)
             for each in own:
                 await carry_out(client, each, self.file.backup(self.record, each))
@@ -410,13 +401,13 @@ class Site:
             self.tell(f"Backing up {len(carried)} streams in memory")
             await self.in_accounts(system, carried, work, servers)
 
-    async def bring_back(self, system: Client, servers: int) -> None:
+    async def bring_back(self, system: JetStream, servers: int) -> None:
         """Restore or unfreeze the streams that ``carry_out`` has held."""
         keys = set(self.record.carried)
         # a mirror needs its origin
         carried = sorted((each for each in self.record.streams if each.key in keys), key=lambda each: each.is_mirror)
 
-        async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
             for each in own:
                 lost = await bring_back(client, each, self.file.backup(self.record, each))
                 if lost and lost not in self.record.lost:
@@ -429,17 +420,17 @@ class Site:
             self.save()
 
 
-async def _is_removed(system: Client, name: str) -> bool:
+async def _is_removed(system: JetStream, name: str) -> bool:
     """Request the removal of a peer, and return true if the meta leader responds that it is not a member.
 
     Only this response proves it: a leader does not list the peers that it has not seen since its start.
     """
     try:
-        await ask_jetstream(system, "SERVER.REMOVE", {"peer_id": peer_id(name)})
+        await system.change("$JS.API.SERVER.REMOVE", object, {"peer_id": peer_id(name)}, patience=0)
     except RequestFailed as error:
-        if error.code not in {_NO_MEMBER, _MEMBERS_CHANGE}:
+        if error.code not in {Code.NOT_A_MEMBER, *TEMPORARY}:
             raise
-        return error.code == _NO_MEMBER
+        return error.code == Code.NOT_A_MEMBER
     return False
 
 

@@ -12,12 +12,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
-from nats.aio.client import Client
 
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.servers import StreamRecord
 from symphony_doctor.join.configuration import NATS, PlannedNode
-from symphony_doctor.join.memory import create_again, stream_info
+from symphony_doctor.join.memory import create_again
 from symphony_doctor.join.nats_config import without_tag
 from symphony_doctor.join.record import Phase
 from symphony_doctor.join.replicas import ReadRoom, Replication
@@ -189,10 +189,10 @@ class Join:
             sample = [each for each in self.record.streams if each.is_file][:_SAMPLE]
             known = []
 
-            async def work(client: Client, own: Iterable[StreamRecord]) -> None:
+            async def work(client: JetStream, own: Iterable[StreamRecord]) -> None:
                 for each in own:
-                    info = await stream_info(client, each.name)
-                    known.append(info is not None and each.created in {"", info["created"]})
+                    info = await client.find_stream(each.name)
+                    known.append(info is not None and each.created in {"", info.created})
 
             await site.in_accounts(system, sample, work, len(site.nodes), skipped=lambda _: None)
             if known and not any(known):
@@ -306,7 +306,7 @@ async def _unused(node: PlannedNode, storage: str) -> str:
     return storage
 
 
-async def _create_again(client: Client, streams: Iterable[StreamRecord]) -> None:
+async def _create_again(client: JetStream, streams: Iterable[StreamRecord]) -> None:
     for each in streams:
         await create_again(client, each)
 

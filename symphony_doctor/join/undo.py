@@ -7,11 +7,11 @@ import time
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
-from nats.aio.client import Client
-
 from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
-from symphony_doctor.jetstream.servers import StreamRecord, ask_jetstream, read_state, read_streams
+from symphony_doctor.jetstream.servers import StreamRecord, read_state, read_streams
 from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.join.record import Phase
@@ -61,7 +61,7 @@ async def losses_of_undo(site: Site) -> list[NamedLoss]:
     ]
 
 
-async def _served(site: Site, system: Client) -> tuple[StreamRecord, ...]:
+async def _served(site: Site, system: JetStream) -> tuple[StreamRecord, ...]:
     """Return the streams of the nodes that respond."""
     names = [site.server_name, *(each.name for each in site.others)]
     states = await asyncio.gather(*(read_state(system, name) for name in names))
@@ -116,7 +116,7 @@ async def withdraw(site: Site, room: ReadRoom) -> None:
     raise JoinFailed("clients keep creating streams in the cluster. Stop these clients during the undo")
 
 
-async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
+async def _concentrate(site: Site, system: JetStream, room: ReadRoom) -> None:
     """Scale each stream with data to one replica on the primary, and record the streams."""
     name, count = site.primary.name, len(site.nodes)
     every = await site.streams(system)
@@ -129,7 +129,7 @@ async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
     site.tell(f"Moving {len(streams)} streams to {name} alone")
     turns = asyncio.Semaphore(scaling.AT_ONCE)
 
-    async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+    async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
         ledger = ledger_of(client, system, count, site.tell)
         names = await present(client, own)
 
@@ -140,12 +140,12 @@ async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
                 elif mark := mark_of(stream.config):
                     await scaling.scale(ledger.account, stream.name, mark.replicas)
                 await _follow_stream(client, stream)
-                if not await scaling.lead(ledger.account, name, stream.name):
+                if not await move_leader(client, stream.name, to=name):
                     raise RepairFailed(f"{name} does not become the leader of stream {stream.name}")
 
         async def shrink(stream: str) -> None:
             async with turns:
-                await scaling.lead(ledger.account, name, stream)
+                await move_leader(client, stream, to=name)
                 await scaling.scale(ledger.account, stream, 1, only_on=name, may_skip_sourced=True)
 
         await together(spread(each) for each in own if each.name in names)
@@ -159,7 +159,7 @@ async def _concentrate(site: Site, system: Client, room: ReadRoom) -> None:
     site.record.streams, site.record.carried = await _moved(site, system, {each.key for each in streams}), ()
 
 
-async def _moved(site: Site, system: Client, keys: Collection[tuple[str, str]]) -> tuple[StreamRecord, ...]:
+async def _moved(site: Site, system: JetStream, keys: Collection[tuple[str, str]]) -> tuple[StreamRecord, ...]:
     """Wait until only the primary has these streams and their consumers, and return all streams."""
     name, until = site.primary.name, time.monotonic() + _MOVED
     while True:
@@ -176,12 +176,11 @@ def _holders(stream: StreamRecord) -> set[str]:
     return {*stream.copies, *(server for each in stream.consumers if each.is_durable for server in each.copies)}
 
 
-async def _follow_stream(client: Client, stream: StreamRecord) -> None:
+async def _follow_stream(client: JetStream, stream: StreamRecord) -> None:
     """Reset explicit replica counts of a stream's consumers, because a standalone server does not load those."""
     for each in stream.consumers:
         if each.is_durable and each.config.get("num_replicas", 0) > 1:
-            body = {"stream_name": stream.name, "config": {**each.config, "num_replicas": 0}}
-            await ask_jetstream(client, f"CONSUMER.DURABLE.CREATE.{stream.name}.{each.name}", body)
+            await client.create_consumer(stream.name, {**each.config, "num_replicas": 0})
 
 
 async def _must_agree(ledger: Ledger, record: Record, single: Iterable[str]) -> None:
@@ -202,7 +201,7 @@ async def release(site: Site) -> None:
         await site.remove_keys(system, len(site.nodes) - len(new))
 
 
-async def _dismiss(site: Site, system: Client, nodes: Sequence[PlannedNode]) -> None:
+async def _dismiss(site: Site, system: JetStream, nodes: Sequence[PlannedNode]) -> None:
     """Stop and remove nodes without streams. Each may be a peer, also if it is down or still starting."""
     for node in nodes:
         if await read_state(system, node.name) and (served := await read_streams(system, node.name)):
@@ -246,7 +245,7 @@ async def leave(site: Site) -> None:
         if is_alone:
             await site.bring_back(system, 1)
 
-        async def work(client: Client, own: Sequence[StreamRecord]) -> None:
+        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
             for each in own:
                 if each.key in served or not each.is_file:
                     await (create_consumers if each.is_file else create_again)(client, each)

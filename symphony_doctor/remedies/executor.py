@@ -11,10 +11,10 @@ import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
+from typing import cast
 
 from msgspec import Struct
 from msgspec.structs import replace
-from nats.aio.client import Client
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import LIFETIME, RepairAccess, endpoints_of, log_in
@@ -22,7 +22,7 @@ from symphony_doctor.changes.frame import Change, Frame
 from symphony_doctor.changes.journal import Entry, StepRecord
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
-from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.scaling import AT_ONCE
 from symphony_doctor.model.action import (
@@ -297,7 +297,7 @@ class Executor(Struct, frozen=True):
 
     async def _open(
         self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
-    ) -> tuple[Client | None, ScalingGuard | None]:
+    ) -> tuple[JetStream | None, ScalingGuard | None]:
         """Log in for steps of one action and one account. Those that scale streams get a guard."""
         if not self.actions[steps[0].action].scales:
             return await self._log_in(stack, together(each.access for each in steps), cluster), None
@@ -306,15 +306,15 @@ class Executor(Struct, frozen=True):
 
     async def _open_ledger(
         self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
-    ) -> tuple[Client | None, ledger.Ledger]:
+    ) -> tuple[JetStream | None, ledger.Ledger]:
         access = together(Access(each["account"], ledger.subjects(each["stream"])) for each in steps)
         client = await self._log_in(stack, access, cluster, _SCALING_LASTS)
         servers, system = None, system_account(cluster)
         if system is not None and self.repair_access.has_key(system, cluster):
             user = await self._log_in(stack, Access(system, ledger.SYSTEM_SUBJECTS), cluster, _SCALING_LASTS)
             seconds = max(self.frame.request.seconds, _ALL_STREAMS)
-            servers = ledger.Servers(Connection(user, seconds, seconds), sum(node.is_up for node in cluster.nodes))
-        account = Connection(client, self.frame.request.seconds)
+            servers = ledger.Servers(cast("JetStream", user), sum(node.is_up for node in cluster.nodes), seconds)
+        account = cast("JetStream", client)
         return client, ledger.Ledger(
             account, servers, allows_deletion=True, tell=self.frame.dialogue.warn, seconds=self.settle
         )
@@ -333,7 +333,7 @@ class Executor(Struct, frozen=True):
         ]
 
     async def _attempt(
-        self, planned: PlannedStep, client: Client | None, guard: ScalingGuard | None
+        self, planned: PlannedStep, client: JetStream | None, guard: ScalingGuard | None
     ) -> _Made | Outcome:
         step, action_io = planned.step, self._action_io(client, self._record(planned))
         self.frame.dialogue.warn(f"{planned.id}: {step.title} ...")
@@ -385,7 +385,7 @@ class Executor(Struct, frozen=True):
 
     async def _log_in(
         self, stack: AsyncExitStack, access: Access | None, cluster: Cluster, lifetime: float = LIFETIME
-    ) -> Client | None:
+    ) -> JetStream | None:
         if access is None:
             return None
         endpoints = endpoints_of(cluster, self.repair_access)
@@ -397,7 +397,7 @@ class Executor(Struct, frozen=True):
             login = await stack.enter_async_context(self.frame.keys.log_in(access, cluster, endpoints, lifetime))
         return await stack.enter_async_context(connect(endpoints, login, self.frame.request.seconds))
 
-    def _action_io(self, client: Client | None, record: StepRecord, together: Sequence[str] = ()) -> StepIO:
+    def _action_io(self, client: JetStream | None, record: StepRecord, together: Sequence[str] = ()) -> StepIO:
         return StepIO(
             client, self.change, self.repair_access, record, together=together, join=self.join, compose=self.compose
         )

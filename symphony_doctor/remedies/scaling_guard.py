@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 
@@ -10,8 +9,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, record_stream
-from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 
@@ -43,8 +43,7 @@ class ScalingGuard:
 
         Raises ``RepairRefused`` if that would remove a copy that may have more data than the remaining one.
         """
-        account = self.ledger.account
-        before = await record_stream(account, await scaling.read_info(account, stream, _AGREE))
+        before = await record_stream(self.ledger.account, stream, _AGREE)
         if replicas < len(before.members):
             if self.ledger.servers is None:
                 raise RepairRefused(
@@ -69,13 +68,7 @@ class ScalingGuard:
         found = await self.ledger.verify(self._record_of(changed), self._replicas)
         audits = {each.name: self._audit_of(_concerning(found, each.name)) for each in changed}
         if found and rolls_back:
-            turns = asyncio.Semaphore(scaling.AT_ONCE)
-
-            async def one(before: StreamCopy) -> bool:
-                async with turns:
-                    return await self._roll_back(before, _concerning(found, before.name))
-
-            results = await asyncio.gather(*map(one, changed))
+            results = await scaling.for_each(lambda it: self._roll_back(it, _concerning(found, it.name)), changed)
             back = [each for each, is_back in zip(changed, results, strict=True) if is_back]
             left = await self.ledger.compare(self._record_of(back), {}) if back else []
             for each in back:
@@ -100,9 +93,9 @@ class ScalingGuard:
 
     async def _has_changed(self, stream: str) -> bool:
         before = self._before[stream]
-        with suppress(RepairFailed, RepairUncertain):
-            info = await scaling.read_info(self.ledger.account, stream, _AGREE)
-            now = info["config"]["num_replicas"], scaling.count_members(info), mark_of(info["config"])
+        with suppress(RepairFailed):
+            info = await self.ledger.account.stream(stream, _AGREE)
+            now = info.replicas, info.members, mark_of(info.config)
             return now != (before.config["num_replicas"], len(before.members), mark_of(before.config))
         return True
 
@@ -119,7 +112,7 @@ class ScalingGuard:
             if not is_whole and not await self.ledger.hand_over(self._empty, before, self._replicas, found):
                 return False
             await scaling.scale(self.ledger.account, before.name, had)
-        except (RepairFailed, RepairRefused, RepairUncertain) as error:
+        except FAILURES as error:
             self.ledger.tell(f"stream {before.name} was not rolled back: {error}")
             return False
         return True

@@ -10,10 +10,8 @@ import posixpath
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path, PurePosixPath
-from typing import Any
 
 from msgspec.structs import asdict
-from nats.aio.client import Client
 
 from symphony_doctor import atomic_files as files
 from symphony_doctor import polling
@@ -21,10 +19,11 @@ from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.frame import Change
 from symphony_doctor.changes.journal import StepRecord
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
-from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import PROCEDURE, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.report import Report
+from symphony_doctor.remedies.action_requests import ActionRequests
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.sources.remote.host import split_location
 
@@ -45,7 +44,7 @@ class _Node(NodeShell, frozen=True, kw_only=True):
         await self.controller(self.name, action)
 
 
-class StepIO(Connection):
+class StepIO(ActionRequests):
     """The input and output of one step (see ``model.action.ActionIO``).
 
     It changes only the files and stops only the nodes of ``access``. ``together`` are the nodes that an undo stops.
@@ -53,7 +52,7 @@ class StepIO(Connection):
 
     def __init__(
         self,
-        client: Client | None,
+        client: JetStream | None,
         change: Change,
         access: RepairAccess,
         record: StepRecord,
@@ -62,7 +61,7 @@ class StepIO(Connection):
         join: Join | None = None,
         compose: Compose | None = None,
     ) -> None:
-        super().__init__(client, change.frame.request.seconds)
+        super().__init__(client, change.frame.request.seconds, self._must_have_begun)
         self.has_begun = False
         self._change, self._access, self._record, self._join, self._compose = change, access, record, join, compose
         own = (Path(each) for each in access.resolvers if not split_location(each)[0])
@@ -130,16 +129,6 @@ class StepIO(Connection):
 
         if not await frame.wait_for(lambda report: not problem(report), seconds):
             raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {problem(frame.report)}")
-
-    async def change(self, subject: str, body: object) -> dict[str, Any]:
-        """Send a change."""
-        self._must_have_begun()
-        return await self.ask(subject, body)
-
-    async def change_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
-        """Send a change to every server."""
-        self._must_have_begun()
-        return await self.ask_all(subject, body, expect)
 
     async def read(self, path: str) -> bytes | None:
         """Read a file of a node, on this machine or another host."""

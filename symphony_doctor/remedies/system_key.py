@@ -15,7 +15,6 @@ from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
-from nats.aio.client import Client
 
 from symphony_doctor import atomic_files as files
 from symphony_doctor.changes import journal as journals
@@ -35,11 +34,14 @@ from symphony_doctor.formats.nats.jwt_change import (
 )
 from symphony_doctor.formats.nats.seeds import derived_seed, seeds_in
 from symphony_doctor.jetstream import resolvers
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account, trusted_signers
+from symphony_doctor.polling import poll
 from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.system-key"
@@ -89,7 +91,7 @@ class SystemKey(Struct, frozen=True):
         with_entries(claims, "tags", add=[f"{KEY_TAG}{salt}"] if salt else [], remove=old_tags)
         return replace(self, jwt=reissued(self.jwt, claims, self.operator))
 
-    async def _newest(self, system: Client) -> SystemKey:
+    async def _newest(self, system: JetStream) -> SystemKey:
         """Return a copy with the newest JWT of all resolvers. ``system`` must be logged in with the doctor's key.
 
         Raises ``JwtChangeError``.
@@ -123,23 +125,21 @@ class SystemKey(Struct, frozen=True):
 
     async def push(self, through: Iterable[Endpoint]) -> None:
         """Push the JWT to all servers, and wait until each accepts the key. Raises ``RepairFailed``."""
-        every, until = self.endpoints, time.monotonic() + _SPREADS_WITHIN
-        while True:
+        why = ""
+        async for _ in poll(_SPREADS_WITHIN, every=0.5):
             try:
                 async with connect(through, self._user(), self.seconds) as client:
                     found = await self._newest(client)
                     found = found if found.seed == self.seed else found._reissued(self.jwt.key_salt)  # noqa: SLF001
                     await resolvers.push(client, found.jwt, self._servers)
                 accepted = {each.address for each in await self.accepting()}
-                left = [each.address for each in every if each.address not in accepted]
+                left = [each.address for each in self.endpoints if each.address not in accepted]
                 if not left:
                     return
                 why = f"{', '.join(left)} did not accept the new JWT of the system account"
-            except JwtChangeError as error:  # a server that has just started may lack its routes
+            except (JwtChangeError, RequestFailed) as error:  # a server that has just started may lack its routes
                 why = f"cannot change the JWT of the system account: {error}"
-            if time.monotonic() > until:
-                raise RepairFailed(why)
-            await asyncio.sleep(0.5)
+        raise RepairFailed(why)
 
     async def remove(self, entry: Entry, journal: Journal) -> str:
         """Remove the key that a journal entry added from all servers, and return a message."""
@@ -164,12 +164,11 @@ class SystemKey(Struct, frozen=True):
             except JwtChangeError as error:
                 raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
             # no response can come: the servers close the connections of the removed key
-            await resolvers.push(client, found._reissued("").jwt, 1)  # noqa: SLF001
-        until = time.monotonic() + _SPREADS_WITHIN
-        while left := await self.accepting():
-            if time.monotonic() > until:
-                raise RepairFailed(f"{', '.join(each.address for each in left)} still accepts the key")
-            await asyncio.sleep(0.5)
+            await client.change_all(resolvers.UPDATE, found._reissued("").jwt.text.encode(), 1)  # noqa: SLF001
+        async for _ in poll(_SPREADS_WITHIN, every=0.5):
+            if not (through := await self.accepting()):
+                return
+        raise RepairFailed(f"{', '.join(each.address for each in through)} still accepts the key")
 
 
 async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: float) -> list[Endpoint]:

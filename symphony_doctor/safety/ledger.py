@@ -26,7 +26,6 @@ _FOLLOWED: Final = 10.0
 _FOLLOWS: Final = 3.0
 """Seconds without contact that are accepted after a change. An origin sends a heartbeat every second."""
 
-_NANOSECONDS: Final = 1e9
 _EXPIRING: Final = ("max_age", "allow_msg_ttl", "allow_rollup_hdrs", "allow_msg_schedules", "mirror")
 _LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
 
@@ -128,59 +127,21 @@ class Difference(Struct, frozen=True):
     """the incomplete copy is the leader's"""
 
 
-def stream_copy(info: Mapping[str, Any], consumers: Iterable[Mapping[str, Any]], server: str = "") -> StreamCopy:
-    """Convert STREAM.INFO or a stream of JSZ. ``server`` sent it, and counts as the leader if standalone."""
-    state = info["state"]
-    leader, members = _group(info, server)
-    return StreamCopy(
-        name=info["config"]["name"],
-        config=info["config"],
-        created=info.get("created", ""),
-        messages=state["messages"],
-        first=state["first_seq"],
-        last=state["last_seq"],
-        leader=leader,
-        members=members,
-        silent=upstreams(info),
-        consumers=tuple(_consumer_copy(each, server) for each in consumers if is_durable(each.get("config") or {})),
-    )
-
-
 def is_durable(config: Mapping[str, Any]) -> bool:
     """Tell whether a consumer is durable, and not an internal one of a mirror or a source."""
     is_internal = config.get("direct") or config.get("sourcing")
     return bool(config.get("durable_name")) and not is_internal
 
 
-def _consumer_copy(info: Mapping[str, Any], server: str) -> ConsumerCopy:
-    delivered, acknowledged = (
-        Position(info[key]["stream_seq"], info[key]["consumer_seq"]) for key in ("delivered", "ack_floor")
-    )
-    return ConsumerCopy(
-        info["name"], info["config"], info.get("created", ""), delivered, acknowledged, *_group(info, server)
-    )
+def origin_key(origin: Mapping[str, Any]) -> str:
+    """Return the key in ``StreamCopy.silent`` of a ``mirror`` or an entry of ``sources``."""
+    parts = (origin.get(key) for key in ("name", "external", "filter_subject", "subject_transforms"))
+    return json.dumps([_plain(part) or None for part in parts], sort_keys=True)
 
 
-def _group(info: Mapping[str, Any], server: str) -> tuple[str, tuple[str, ...]]:
-    cluster = info.get("cluster") or {}
-    others = [each["name"] for each in cluster.get("replicas") or ()]
-    leader = cluster.get("leader") or ("" if others else server)
-    return leader, tuple(sorted({leader, *others} - {""}))
-
-
-def upstreams(info: Mapping[str, Any]) -> dict[str, float]:
-    """Return the seconds since a stream's last contact with each of its origins, -1 for never."""
-    found = {}
-    for each in [info["mirror"]] if info.get("mirror") else info.get("sources") or ():
-        parts = (each["name"], each.get("external"), each.get("filter_subject"), each.get("subject_transforms"))
-        key, active = json.dumps([_plain(part) or None for part in parts], sort_keys=True), each.get("active", -1)
-        found[key] = active / _NANOSECONDS if active >= 0 else -1.0
-    return found
-
-
-def followed(info: Mapping[str, Any]) -> list[str]:
+def followed(silent: Mapping[str, float]) -> list[str]:
     """Return the origins that a stream had recent contact with."""
-    return [key for key, seconds in upstreams(info).items() if 0 <= seconds <= _FOLLOWED]
+    return [key for key, seconds in silent.items() if 0 <= seconds <= _FOLLOWED]
 
 
 def has_limits(account_info: Mapping[str, Any]) -> bool:

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
-from nats.aio.client import Client
 
 from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.digests import damaged_files
@@ -40,8 +39,10 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedFile
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.printable import one_line
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.login import connect
-from symphony_doctor.jetstream.servers import RequestFailed, read_all_streams, read_state
+from symphony_doctor.jetstream.servers import read_all_streams, read_state
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
@@ -94,7 +95,7 @@ def _read_jwt(backup: Backup, file: SavedFile) -> Jwt:
 
 
 @asynccontextmanager
-async def _system(frame: Frame) -> AsyncIterator[Client]:
+async def _system(frame: Frame) -> AsyncIterator[JetStream]:
     access, cluster = frame.access, frame.cluster
     async with connect(
         endpoints_of(cluster, access), await system_user(access, cluster), frame.request.seconds

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
-import nats.aio.client
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -50,7 +49,6 @@ ACTION: Final = "backup.save"
 _LASTS: Final = 24 * 3600.0
 """Seconds for which the backup's users are valid: a server closes the connection of a user that expires."""
 
-_READ: Final = 1024 * 1024
 _REDRAW: Final = 0.5
 _LOG_EVERY: Final = 10.0
 
@@ -216,8 +214,6 @@ async def _write(
     login = await log_in(Access(system, SUBJECTS), prepared.access, cluster, time.time(), _LASTS)
     async with connect(endpoints, login, keys.seconds) as client:
         accounts, missing = await save_accounts(client, cluster, prepared.access, folder.path)
-    # nats-py has no option for it, and its reads of 32 KB cost a quarter of the time of a large stream
-    nats.aio.client.DEFAULT_BUFFER_SIZE = _READ
     progress = Progress(len(plan.streams), sum(each.size for each in plan.streams))
     async with keys.clients(cluster, endpoints, _LASTS) as clients, _shown(progress):
         saver = StreamSaver(plan, clients, folder, prepared.earlier, progress)

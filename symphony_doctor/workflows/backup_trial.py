@@ -13,34 +13,34 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-import nats.errors
 from msgspec import Struct
 from msgspec.structs import asdict, replace
-from nats.aio.client import Client
 
 from symphony_doctor.backup.restore_origins import Key
 from symphony_doctor.backup.restore_plan import account_names, needs_new_server
-from symphony_doctor.backup.restore_replacing import delete
 from symphony_doctor.backup.restore_room import consumer_replicas
-from symphony_doctor.backup.restore_run import FAILURES
 from symphony_doctor.backup.restore_stream import Loader
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.jetstream.connection import Connection
-from symphony_doctor.jetstream.ledger import Ledger, Servers
-from symphony_doctor.jetstream.servers import ask_jetstream
-from symphony_doctor.lab import control, processes
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.connection import RESPONSE
+from symphony_doctor.jetstream.errors import FAILURES
+from symphony_doctor.jetstream.ledger import ACCOUNT_INFO, Ledger, Servers
+from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.lab import processes
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.ports import HOST, Reservation
 from symphony_doctor.lab.server import find_server
+from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
+from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import Kind, Record
 from symphony_doctor.sources.backups import Backup
+from symphony_doctor.sources.nats.credentials import Credentials
 
 _STARTS: Final = 120.0
-_ANSWER: Final = 10.0
 _MOST_SERVERS: Final = 5
 _ACCOUNTS: Final = tuple(f"A{each}" for each in range(8))
 """Each restores one stream at a time, so that equal names of several tenants do not meet."""
@@ -90,8 +90,8 @@ async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _
     with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as name:
         _require_space(Path(name), streams)
         async with _servers(Path(name), count) as clients:
-            servers = Servers(Connection(system := clients.pop(_SYSTEM), _ANSWER, _ANSWER), count)
-            found = system.connected_server_version
+            servers = Servers(clients.pop(_SYSTEM), count)
+            found = servers.system.nats.connected_server_version
             version = (found.major or 0, found.minor or 0)
             text = f"{found.major}.{found.minor}.{found.patch}"
             if any(needs_new_server(each, version) for each in streams):
@@ -105,7 +105,7 @@ async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _
                             Loader(clients[account], backup, version, advance), saved, account, servers
                         )
                     except FAILURES as error:
-                        failed[saved.key] = str(error) or "no response"
+                        failed[saved.key] = str(error)
                     else:
                         counts[0] += messages
                         counts[1] += len(saved.consumers)
@@ -129,10 +129,10 @@ async def _try(loader: Loader, saved: SavedStream, account: str, servers: Server
     """Restore one stream, and return its messages. Raises one of ``FAILURES``."""
     # the temporary servers have no tags
     saved = replace(saved, config={key: value for key, value in saved.config.items() if key != "placement"})
-    remove = partial(delete, loader.client, saved.name)
+    remove = partial(loader.client.delete_stream, saved.name)
     try:
         loaded = await loader.load(saved, max(1, consumer_replicas(saved)), remove)
-        ledger = Ledger(Connection(loader.client, _ANSWER), servers)
+        ledger = Ledger(loader.client, servers)
         differences = await ledger.compare(Record(account, (loaded.expected,)), {})
         if differences := [each for each in differences if each.kind is not Kind.FULL]:
             raise InputError(differences[0].text)
@@ -142,7 +142,7 @@ async def _try(loader: Loader, saved: SavedStream, account: str, servers: Server
 
 
 @asynccontextmanager
-async def _servers(root: Path, count: int) -> AsyncIterator[dict[str, Client]]:
+async def _servers(root: Path, count: int) -> AsyncIterator[dict[str, JetStream]]:
     """Start servers that only this process can log in to. Yield a client of each account."""
     password, started = secrets.token_hex(16), []
     async with AsyncExitStack() as stack:
@@ -155,11 +155,11 @@ async def _servers(root: Path, count: int) -> AsyncIterator[dict[str, Client]]:
                 path.write_text(json.dumps(_config(root / str(at), at, ports, password), indent=1))
                 command = (str(binary), "-c", str(path))
                 started.append(processes.start(command, directory=root, output=root / "output", detached=False))
-            clients = {each: Client() for each in (*_ACCOUNTS, _SYSTEM)}
-            for account, client in clients.items():
-                await control.until(partial(_connect, client, ports[0], account, password, started), within=_STARTS)
-                stack.push_async_callback(client.close)
-            await ask_jetstream(clients[_ACCOUNTS[0]], "INFO", {}, seconds=_STARTS)
+            clients = {
+                each: await _connect(stack, ports[0], started, user=each, password=password)
+                for each in (*_ACCOUNTS, _SYSTEM)
+            }
+            await clients[_ACCOUNTS[0]].read(ACCOUNT_INFO, object, patience=_STARTS)
             yield clients
         except LabError as error:
             raise InputError(f"cannot start a temporary server for the restore test: {error}") from None
@@ -190,22 +190,16 @@ def _config(store: Path, at: int, ports: Sequence[int], password: str) -> dict[s
     }
 
 
-async def _connect(
-    client: Client, port: int, user: str, password: str, servers: Sequence[processes.Process]
-) -> str | None:
-    """Connect, and return the reason if that is not possible yet. Raises ``LabError`` if a server has ended."""
-
-    async def ignore(_: Exception) -> None:
-        """Leave the error to the request that it concerns."""
-
-    if not all(each.alive for each in servers):
-        raise LabError("nats-server has exited")
-    try:
-        _, writer = await asyncio.open_connection(HOST, port)
-        writer.close()
-        await client.connect(
-            f"nats://{HOST}:{port}", user=user, password=password, allow_reconnect=False, error_cb=ignore
-        )
-    except (OSError, nats.errors.Error) as error:
-        return str(error) or "no response"
-    return None
+async def _connect(stack: AsyncExitStack, port: int, servers: list[processes.Process], **user: str) -> JetStream:
+    """Connect when the server has started. Raises ``LabError``."""
+    reason = ""
+    async for _ in poll(_STARTS, every=0.05):
+        if not all(each.alive for each in servers):
+            raise LabError("nats-server has exited")
+        try:
+            return await stack.enter_async_context(
+                connect([Endpoint(f"{HOST}:{port}")], Credentials(), RESPONSE, **user)
+            )
+        except RepairRefused as error:
+            reason = str(error)
+    raise LabError(reason)

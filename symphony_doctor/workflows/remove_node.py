@@ -12,7 +12,6 @@ from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
-from nats.aio.client import Client
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import missing_credentials
@@ -21,6 +20,8 @@ from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.removal_journal import RemovalJournal
 from symphony_doctor.errors import DoctorError, UsageError
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, confirmation
@@ -43,7 +44,7 @@ from symphony_doctor.safety.removal import (
     is_known,
     plan_removal,
 )
-from symphony_doctor.workflows.remove_node_streams import FAILURES, StreamWork
+from symphony_doctor.workflows.remove_node_streams import StreamWork
 from symphony_doctor.workflows.restarter import Phase, Restarter
 
 _SETTLES: Final = 120.0
@@ -326,7 +327,7 @@ class NodeRemoval:
         await self._leave_out({node.directory} if node is not None else set())
         return await self._replan(lambda found: not found.is_peer)
 
-    async def _until_removed(self, step: Step, client: Client) -> None:
+    async def _until_removed(self, step: Step, client: JetStream) -> None:
         """Apply the step until it works: the meta leader notices the stop only after some seconds."""
         async for attempt in poll(_SETTLES):
             try:
@@ -353,7 +354,7 @@ class NodeRemoval:
         else:
             self._advice.insert(0, f"Make sure that nothing starts {name} again: it would delete its streams.")
 
-    async def _apply(self, action: Action, step: Step, client: Client | None = None) -> str:
+    async def _apply(self, action: Action, step: Step, client: JetStream | None = None) -> str:
         """Apply one step of an action of `fix`, with its entries in the journal."""
         record = self._book.step(step)
         words = await action.apply(step, StepIO(client, self._change, self._frame.access, record))

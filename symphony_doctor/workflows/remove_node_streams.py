@@ -10,16 +10,15 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
-from nats.aio.client import Client
 
 from symphony_doctor.changes.access import endpoints_of, log_in
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
-from symphony_doctor.errors import DoctorError
 from symphony_doctor.jetstream import ledger, moving, scaling
-from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, Servers
 from symphony_doctor.jetstream.login import Endpoint, connect
-from symphony_doctor.model.action import Access, RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.action import Access, RepairFailed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.scaling_mark import without_mark
@@ -29,7 +28,6 @@ from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatm
 
 T = TypeVar("T")
 
-FAILURES: Final = (RepairRefused, RepairFailed, RepairUncertain, DoctorError)
 
 _LASTS: Final = 24 * 3600.0
 """Lifetime in seconds of a user. Servers disconnect expired users, and large streams take hours."""
@@ -61,7 +59,7 @@ class StreamWork(Struct, frozen=True):
         return endpoints_of(replace(self.cluster, nodes=staying), self.keys.repair_access)
 
     @asynccontextmanager
-    async def system(self, subjects: tuple[str, ...]) -> AsyncIterator[Client]:
+    async def system(self, subjects: tuple[str, ...]) -> AsyncIterator[JetStream]:
         """Connect to a remaining node as a user of the system account."""
         access = Access(system_account(self.cluster) or "", subjects)
         login = await log_in(access, self.keys.repair_access, self.cluster, time.time(), _LASTS)
@@ -177,7 +175,7 @@ class StreamWork(Struct, frozen=True):
             self.system((*ledger.SYSTEM_SUBJECTS, f"{moving.MOVE}.*.*")) as system,
             self.keys.clients(self.cluster, self.endpoints, _LASTS) as clients,
         ):
-            servers = Servers(Connection(system, seconds, seconds), sum(node.is_up for node in self.cluster.nodes))
+            servers = Servers(system, sum(node.is_up for node in self.cluster.nodes), seconds)
 
             async def one(key: str) -> T:
                 async with (
@@ -185,10 +183,7 @@ class StreamWork(Struct, frozen=True):
                     clients.log_in(Access(key, ledger.subjects("*"))) as login,
                     clients.connect(login) as client,
                 ):
-                    account = Connection(client, self.keys.seconds)
-                    return await work(
-                        Ledger(account, servers, allows_deletion=True, tell=self.keys.tell), accounts[key]
-                    )
+                    return await work(Ledger(client, servers, allows_deletion=True, tell=self.keys.tell), accounts[key])
 
             return await _all((f"account {plans[0].account_name}", one(key)) for key, plans in accounts.items())
 

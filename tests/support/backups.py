@@ -10,8 +10,9 @@ from nats.aio.client import Client
 
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.resolvers import read_copies
-from symphony_doctor.jetstream.stream_backup import send_archive, start_restore
+from symphony_doctor.jetstream.stream_backup import Head, upload
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup
@@ -39,15 +40,15 @@ async def restore_archive(client: Client, backup: Backup, stream: SavedStream, *
     assert stream.meta is not None
     assert stream.archive is not None
     head = json.loads(backup.read(stream.meta))
-    target = await start_restore(client, {**head, "config": {**head["config"], "num_replicas": 1, **changes}})
+    config = {**head["config"], "num_replicas": 1, **changes}
     with backup.open(stream.archive) as file:
-        await send_archive(client, stream.name, target, file)
+        await upload(JetStream(client), Head(config, head["state"]), file)
 
 
 async def signing_keys(lab: Lab) -> dict[str, list[Any]]:
     """Return the signing keys of each user account, as the resolvers have them."""
     async with lab.system_client() as system:
-        copies = [await read_copies(system, each.key) for each in lab.keys.users]
+        copies = [await read_copies(JetStream(system), each.key) for each in lab.keys.users]
     return {
         each.account: sorted({json.dumps(claims_of(jwt)["nats"].get("signing_keys") or []) for jwt in each.jwts()})
         for each in copies

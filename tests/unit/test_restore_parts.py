@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.backup.restore_closing import for_replacement, for_restore, is_replacing, reopened, restoring
 from symphony_doctor.backup.restore_nodes import target_path
 from symphony_doctor.backup.restore_origins import OriginIndex, in_waves
 from symphony_doctor.backup.restore_plan import Selection, select
 from symphony_doctor.backup.restore_room import fit_streams
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedConsumer, SavedNode, SavedStream
+from symphony_doctor.jetstream.closing import for_replacement, for_restore, is_replacing, reopened, restoring
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import cast
 
-from symphony_doctor.jetstream.connection import raise_if_refused
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.model.action import ActionIO
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaView
+from symphony_doctor.remedies.action_requests import ActionRequests
 from symphony_doctor.sources.remote.host import split_location
 
 SETTLE = 30.0
@@ -49,8 +50,6 @@ def missing_parameters(parameters: Mapping[str, str], *names: str) -> str | None
     return f"the remedy does not contain {' and '.join(lacking)}" if lacking else None
 
 
-async def answer_of(action_io: ActionIO, subject: str, body: object) -> dict[str, Any]:
-    """Send a change and return the response. Raises ``RepairFailed`` with the server's error message."""
-    answer = await action_io.change(subject, body)
-    raise_if_refused(answer)
-    return answer
+def client_of(action_io: ActionIO) -> JetStream:
+    """Return the typed client of a step. It is not a part of the API for plugins."""
+    return cast("ActionRequests", action_io).client

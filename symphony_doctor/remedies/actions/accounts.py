@@ -7,7 +7,6 @@ file. To force that, the JWT is pushed with a trailing newline, which changes it
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
@@ -16,6 +15,7 @@ from typing import Any
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats.jwt import decode, untimely
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
+from symphony_doctor.jetstream.resolvers import LOOKUP, UPDATE, look_up
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
@@ -24,12 +24,11 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import system_account, trusted_signers
 from symphony_doctor.remedies.actions._words import (
     account_words,
+    client_of,
     location_of,
     missing_parameters,
     running_nodes,
 )
-
-_UPDATE = "$SYS.REQ.CLAIMS.UPDATE"
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -73,7 +72,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
                 for node in lacking_nodes
             ),
             risk=Risk.SAFE,
-            access=Access(system, (_UPDATE, f"$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP")),
+            access=Access(system, (UPDATE, LOOKUP.format(key))),
         ),
     )
 
@@ -123,7 +122,7 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     _judge(text, step, action_io.now)
     action_io.began({"digest": step["digest"], "files": await _before(step, action_io)})
     taken = await _push(action_io, text, servers)
-    if not await _everywhere(step, action_io, text, servers):
+    if await look_up(client_of(action_io), step["account"], servers) != [text] * servers:
         await _push(action_io, text + b"\n", servers)
         taken = await _push(action_io, text, servers)
     return f"{taken} of {servers} resolvers accepted the JWT"
@@ -133,7 +132,7 @@ async def _text(step: Step, action_io: ActionIO, servers: int) -> bytes:
     """Return the exact JWT that was planned, from its source file or else from a resolver."""
     source = await _read(action_io, step["source"]) if step["source"] else None
     candidates = [] if source is None else [source]
-    response = await action_io.ask_all(f"$SYS.REQ.ACCOUNT.{step['account']}.CLAIMS.LOOKUP", b"", servers)
+    response = await look_up(client_of(action_io), step["account"], servers)
     if len(response) < servers:
         # a resolver that did not respond may have a newer JWT, which a push would overwrite
         raise RepairRefused(f"only {len(response)} of {servers} resolvers reported their JWT")
@@ -186,27 +185,10 @@ async def _before(step: Step, action_io: ActionIO) -> dict[str, str | None]:
 
 
 async def _push(action_io: ActionIO, text: bytes, servers: int) -> int:
-    answers = [_answer(each) for each in await action_io.change_all(_UPDATE, text, servers)]
-    for answer in answers:
-        error = answer.get("error") or {}
-        if error:
-            raise RepairFailed(f"a resolver refused the JWT: {error.get('description', 'unknown reason')}")
-    if not answers:
-        raise RepairFailed("no resolver responded")
-    return len(answers)
-
-
-def _answer(raw: bytes) -> dict[str, Any]:
-    try:
-        answer = json.loads(raw)
-    except ValueError:
-        return {}
-    return answer if isinstance(answer, dict) else {}
-
-
-async def _everywhere(step: Step, action_io: ActionIO, text: bytes, servers: int) -> bool:
-    answers = await action_io.ask_all(f"$SYS.REQ.ACCOUNT.{step['account']}.CLAIMS.LOOKUP", b"", servers)
-    return len(answers) == servers and all(answer == text for answer in answers)
+    confirmed, refusals = await client_of(action_io).change_all(UPDATE, text, servers)
+    if refusals or not confirmed:
+        raise RepairFailed(f"a resolver refused the JWT: {refusals[0]}" if refusals else "no resolver responded")
+    return confirmed
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:

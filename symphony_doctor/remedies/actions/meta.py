@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Mapping
-from typing import Any
 
+from symphony_doctor.jetstream.client import until
+from symphony_doctor.jetstream.responses import Confirmation, Group, Jsz
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
@@ -16,23 +17,18 @@ from symphony_doctor.model.jetstream import Replica
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.remedies.actions._words import (
     SETTLE,
-    answer_of,
+    client_of,
     meta_views,
     missing_parameters,
     running_nodes,
 )
 from symphony_doctor.safety.prediction import Prediction
 
-_SILENT = 10.0
-"""Seconds without contact after which a leader counts a peer as offline (raft.go, lost quorum interval)."""
-
 _RESCUE_SINCE = (2, 15)
 _JSZ = "$SYS.REQ.SERVER.PING.JSZ"
 _PING = "$SYS.REQ.SERVER.PING"
 _REMOVE = "$JS.API.SERVER.REMOVE"
 _RESCUE = "$JS.API.META.RESCUE"
-_MANY = 64
-"""More servers than any cluster has, so that a broadcast request collects responses until its timeout."""
 
 
 def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -99,7 +95,7 @@ def _is_peer(shown: str, name: str, peer_id: str) -> bool:
 
 
 def _is_silent(replica: Replica) -> bool:
-    return not replica.current and (replica.offline or replica.active > _SILENT)
+    return not replica.current and (replica.offline or replica.active > timing.LOST_QUORUM)
 
 
 async def _apply_remove(step: Step, action_io: ActionIO) -> str:
@@ -107,19 +103,19 @@ async def _apply_remove(step: Step, action_io: ActionIO) -> str:
     if await _answers(action_io, name):
         raise RepairRefused(f"{name} responds now. Never remove a peer that still responds")
     meta = _leader_of(await _metas(action_io))
-    peer = next((each for each in meta["replicas"] if _is_peer(each.get("name", ""), name, peer_id)), None)
+    peer = next((each for each in meta.replicas if _is_peer(each.name, name, peer_id)), None)
     if peer is None:
         raise RepairRefused(f"the cluster changed since the plan: {peer_id or name} is not a peer of the meta group")
-    if peer.get("current") or not (peer.get("offline") or peer.get("active", 0) > _SILENT * 1e9):
+    if peer.current or not (peer.offline or peer.active > timing.LOST_QUORUM * timing.NANOSECONDS):
         raise RepairRefused(f"the meta leader has contact with {name}. Never remove a peer that still responds")
-    action_io.began({"peer": name, "peer_id": peer.get("peer", ""), "cluster_size": meta.get("cluster_size")})
-    await _remove(action_io, name, str(peer.get("peer", "")))
+    action_io.began({"peer": name, "peer_id": peer.peer, "cluster_size": meta.cluster_size})
+    await _remove(action_io, name, peer.peer)
     return f"{name} is no longer a peer"
 
 
 async def _remove(action_io: ActionIO, name: str, peer_id: str) -> None:
-    answer = await answer_of(action_io, _REMOVE, {"peer_id": peer_id} if peer_id else {"peer": name})
-    if answer.get("success") is not True:
+    body = {"peer_id": peer_id} if peer_id else {"peer": name}
+    if not (await client_of(action_io).change(_REMOVE, Confirmation, body)).success:
         raise RepairFailed(f"the meta leader did not confirm that it removed {name}")
 
 
@@ -218,50 +214,41 @@ async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
         raise RepairRefused(
             f"the cluster changed since the plan: responses from {', '.join(sorted(metas)) or 'no server'}"
         )
-    if any(meta.get("leader") for meta in metas.values()):
+    if any(meta.leader for meta in metas.values()):
         raise RepairRefused("the cluster changed since the plan: the meta group has a leader")
     # without a leader every server lists all peers, itself too
-    ids = {each["name"]: each.get("peer", "") for meta in metas.values() for each in meta["replicas"]}
+    ids = {each.name: each.peer for meta in metas.values() for each in meta.replicas}
     unforeseen = set(ids) - servers - set(lost)
     if unforeseen:
         raise RepairRefused(f"the cluster changed since the plan: {', '.join(sorted(unforeseen))} is also a peer")
-    action_io.began({"peers": ids, "quorum_needed": {name: meta.get("quorum_needed") for name, meta in metas.items()}})
-    body = json.dumps({"quorum_needed": int(step["quorum_needed"])}).encode()
-    answers = [json.loads(each) for each in await action_io.change_all(_RESCUE, body, len(servers))]
-    errors = [answer["error"].get("description", "") for answer in answers if answer.get("error")]
-    if len(errors) == len(answers):
+    action_io.began({"peers": ids, "quorum_needed": {name: meta.quorum_needed for name, meta in metas.items()}})
+    body = {"quorum_needed": int(step["quorum_needed"])}
+    confirmed, errors = await client_of(action_io).change_all(_RESCUE, body, len(servers))
+    if not confirmed:
         raise RepairFailed(f"no server applied the rescue: {'; '.join(errors) or 'no response'}")
-    if not await action_io.until(lambda: _has_leader(action_io), SETTLE):
+    if not await until(lambda: _has_leader(action_io), SETTLE):
         raise RepairFailed(f"no meta leader was elected within {SETTLE:g} s")
     for name in (each for each in lost if each in ids):
-        await _remove(action_io, name, str(ids[name]))
+        await _remove(action_io, name, ids[name])
     return f"the meta group has a leader again, and {', '.join(lost)} {'is' if len(lost) == 1 else 'are'} removed"
 
 
 async def _has_leader(action_io: ActionIO) -> bool:
-    return any(meta.get("leader") for meta in (await _metas(action_io)).values())
+    return any(meta.leader for meta in (await _metas(action_io)).values())
 
 
 async def _answers(action_io: ActionIO, name: str) -> bool:
-    body = json.dumps({"server_name": name, "exact_match": True}).encode()
-    # before 2.12 every server responds whose name contains this one
-    answers = await action_io.ask_all(_PING, body, _MANY)
-    return any(json.loads(each).get("server", {}).get("name") == name for each in answers)
+    return name in await client_of(action_io).servers(_PING, object, enough=lambda found: name in found)
 
 
-async def _metas(action_io: ActionIO) -> dict[str, dict[str, Any]]:
+async def _metas(action_io: ActionIO) -> dict[str, Group]:
     """Ask every server for its view of the meta group, by server name."""
-    found: dict[str, dict[str, Any]] = {}
-    for raw in await action_io.ask_all(_JSZ, b"{}", _MANY):
-        answer = json.loads(raw)
-        meta = (answer.get("data") or {}).get("meta_cluster")
-        if isinstance(meta, dict):
-            found[answer["server"]["name"]] = {**meta, "replicas": meta.get("replicas") or []}
-    return found
+    found = await client_of(action_io).servers(_JSZ, Jsz)
+    return {name: each.meta_cluster for name, each in found.items() if each and each.meta_cluster}
 
 
-def _leader_of(metas: Mapping[str, dict[str, Any]]) -> dict[str, Any]:
-    leaders = [meta for name, meta in metas.items() if meta.get("leader") == name]
+def _leader_of(metas: Mapping[str, Group]) -> Group:
+    leaders = [meta for name, meta in metas.items() if meta.leader == name]
     if len(leaders) != 1:
         raise RepairRefused("the cluster changed since the plan: the meta group has no single leader")
     return leaders[0]

@@ -9,8 +9,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from symphony_doctor.jetstream import scaling
-from symphony_doctor.jetstream.connection import raise_if_refused
+from symphony_doctor.jetstream import leadership, scaling
+from symphony_doctor.jetstream.connection import RESPONSE
+from symphony_doctor.jetstream.responses import StreamInfo
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
@@ -20,7 +21,7 @@ from symphony_doctor.model.scaling_mark import mark_in, mark_of
 from symphony_doctor.remedies.actions._words import (
     SETTLE,
     account_words,
-    answer_of,
+    client_of,
     missing_parameters,
     running_nodes,
 )
@@ -103,28 +104,25 @@ def _effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
 
 async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
     info = await _info(step, action_io)
-    if info["config"].get("num_replicas") != int(step["had"]):
-        raise RepairRefused(
-            f"the cluster changed since the plan: {step['stream']} has {info['config'].get('num_replicas')} replicas"
-        )
+    if info.replicas != int(step["had"]):
+        raise RepairRefused(f"the cluster changed since the plan: {step['stream']} has {info.replicas} replicas")
     return await _scale(action_io, info, int(step["replicas"]))
 
 
 async def _undo_replicas(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
     info, had = await _info(step, action_io), int(before["config"]["num_replicas"])
     # an interrupted step may not have sent its change
-    if info["config"].get("num_replicas") not in {had, int(step["replicas"])}:
+    if info.replicas not in {had, int(step["replicas"])}:
         raise RepairRefused(
-            f"{step['stream']} changed after the repair: it has {info['config'].get('num_replicas')} replicas, "
-            f"not {step['replicas']}"
+            f"{step['stream']} changed after the repair: it has {info.replicas} replicas, not {step['replicas']}"
         )
     return await _scale(action_io, info, had)
 
 
-async def _scale(action_io: ActionIO, info: dict[str, Any], wanted: int) -> str:
-    name = info["config"]["name"]
-    action_io.began({"config": info["config"]})
-    await scaling.scale(action_io, name, wanted, info=info)
+async def _scale(action_io: ActionIO, info: StreamInfo, wanted: int) -> str:
+    name = info.name
+    action_io.began({"config": info.config})
+    await scaling.scale(client_of(action_io), name, wanted, info=info)
     return f"{name} has {wanted} replica{'s' if wanted != 1 else ''}"
 
 
@@ -149,7 +147,7 @@ def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 async def _apply_finish(step: Step, action_io: ActionIO) -> str:
     info = await _info(step, action_io)
-    mark = mark_of(info["config"])
+    mark = mark_of(info.config)
     if mark is None or mark.replicas != int(step["replicas"]):
         raise RepairRefused("the cluster changed since the plan: another doctor has scaled the stream")
     return await _scale(action_io, info, mark.replicas)
@@ -187,8 +185,8 @@ def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
 async def _apply_missing(step: Step, action_io: ActionIO) -> str:
     info = await _info(step, action_io)
     had, wanted = int(step["had"]), int(step["replicas"])
-    members = scaling.count_members(info)
-    if (info["config"].get("num_replicas"), members) != (wanted, had):
+    members = info.members
+    if (info.replicas, members) != (wanted, had):
         raise RepairRefused(f"the cluster changed since the plan: {step['stream']} has {members} replicas")
     return await _scale(action_io, info, wanted)
 
@@ -199,11 +197,13 @@ def _is_member(stream: Stream, name: str) -> bool:
 
 async def _apply_resubmit(step: Step, action_io: ActionIO) -> str:
     info = await _info(step, action_io)
-    action_io.began({"config": info["config"]})
-    await answer_of(action_io, f"$JS.API.STREAM.UPDATE.{step['stream']}", info["config"])
-    replicas = int(info["config"].get("num_replicas") or 1)
-    current = await action_io.until(lambda: _all_current(step, action_io, replicas), SETTLE)
-    return "reapplied the configuration; " + ("all replicas are current" if current else "not all replicas are current")
+    action_io.began({"config": info.config})
+    # not ``update_stream``: the configuration cannot show whether this request was lost
+    await client_of(action_io).change(f"$JS.API.STREAM.UPDATE.{info.name}", object, info.config)
+    with suppress(RepairFailed):
+        await scaling.settle(client_of(action_io), info, info.replicas, SETTLE, is_fresh=False)
+        return "reapplied the configuration; all replicas are current"
+    return "reapplied the configuration; not all replicas are current"
 
 
 def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -229,18 +229,8 @@ def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 async def _apply_leader(step: Step, action_io: ActionIO) -> str:
     name, wanted = step["stream"], step["leader"]
     info = await _info(step, action_io)
-    action_io.began({"leader": (info.get("cluster") or {}).get("leader")})
-
-    async def leads() -> bool:
-        cluster = (await action_io.ask(f"$JS.API.STREAM.INFO.{name}")).get("cluster") or {}
-        if cluster.get("leader") == wanted:
-            return True
-        if cluster.get("leader"):
-            body = {"placement": {"preferred": wanted}}
-            raise_if_refused(await action_io.change(f"$JS.API.STREAM.LEADER.STEPDOWN.{name}", body))
-        return False
-
-    if not await action_io.until(leads, SETTLE):
+    action_io.began({"leader": info.cluster.leader})
+    if not await leadership.move_leader(client_of(action_io), name, to=wanted, seconds=SETTLE):
         raise RepairFailed(f"{wanted} did not become the leader within {SETTLE:g} s")
     return f"{wanted} leads it"
 
@@ -270,20 +260,8 @@ def _step(action: str, stream: Stream, cluster: Cluster, title: str) -> Step:
     )
 
 
-async def _info(step: Step, action_io: ActionIO) -> dict[str, Any]:
-    info = await action_io.ask(f"$JS.API.STREAM.INFO.{step['stream']}")
-    raise_if_refused(info)
-    if not isinstance(info.get("config"), dict) or info["config"].get("name") != step["stream"]:
-        raise RepairRefused(f"the server did not return the configuration of stream {step['stream']}")
-    cluster = info.get("cluster")
-    if isinstance(cluster, dict) and not cluster.get("leader"):
-        raise RepairRefused(f"stream {step['stream']} has no leader now")
-    return info
-
-
-async def _all_current(step: Step, action_io: ActionIO, wanted: int) -> bool:
-    info = await action_io.ask(f"$JS.API.STREAM.INFO.{step['stream']}")
-    return scaling.is_settled(info, wanted)
+async def _info(step: Step, action_io: ActionIO) -> StreamInfo:
+    return await client_of(action_io).stream(step["stream"], patience=RESPONSE)
 
 
 set_replicas = Action(

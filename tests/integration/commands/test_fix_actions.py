@@ -106,7 +106,8 @@ def test_a_made_user_can_do_nothing_but_what_its_step_needs(start: Callable[...,
             Access(key, (allowed,)), repair_access_of(request, RepairOptions(), cluster), cluster, time.time()
         )
         assert login.made is not None
-        async with connect(endpoints_of(cluster, RepairAccess({}, {})), login, 5.0) as client:
+        async with connect(endpoints_of(cluster, RepairAccess({}, {})), login, 5.0) as typed:
+            client = typed.nats
             answer = await client.request(allowed, b"", timeout=5)
             assert json.loads(answer.data)["config"]["name"] == stream
             for subject in (f"$JS.API.STREAM.DELETE.{stream}", "$KV.symphony_roles.record-0", "$JS.API.INFO"):

@@ -19,6 +19,7 @@ from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.login import connect
 from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
@@ -72,17 +73,17 @@ def test_a_temporary_key_keeps_the_claims_of_the_newest_jwt(start: Callable[...,
             foreign = logins(nkey.create_seed(nkey.Kind.OPERATOR), noted)
             own = logins(lab.keys.identity.operator_seed, noted)
             before = held(lab, alice.key)
-            assert "no seed of a key" in await foreign.obstacle(system, alice.key)
+            assert "no seed of a key" in await foreign.obstacle(JetStream(system), alice.key)
             for refused, servers, words in ((foreign, 3, "no seed of a key"), (own, 4, "only 3 of 4 servers")):
                 with pytest.raises(DoctorError, match=words):
-                    await refused.log_in(system, alice.key, servers)
+                    await refused.log_in(JetStream(system), alice.key, servers)
             assert (held(lab, alice.key), noted) == (before, [])
 
-            assert await own.log_in(system, alice.key, 3) is not None
+            assert await own.log_in(JetStream(system), alice.key, 3) is not None
             assert held(lab, alice.key) == [wanted | {"signing_keys": [*wanted["signing_keys"], *noted]}] * 3
             meanwhile = changed(lab, common.jwt_file(lab, "node2", alice.key).read_text(), 10, description="new")
             layout.write_private(common.jwt_file(lab, "node2", alice.key), meanwhile)
-            assert await own.remove_key(system, alice.key, noted[0], 3)
+            assert await own.remove_key(JetStream(system), alice.key, noted[0], 3)
 
     asyncio.run(run())
     assert held(lab, alice.key) == [wanted | {"description": "new"}] * 3

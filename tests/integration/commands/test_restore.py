@@ -21,8 +21,8 @@ from symphony_doctor.backup.restore_stream import Loader
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.nkey import public_of_seed
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.resolvers import read_copies
-from symphony_doctor.jetstream.restore_requests import stream_info
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import sign_user_account
@@ -211,14 +211,14 @@ def test_a_bucket_that_is_created_again_meanwhile_gives_way(saved: Saved) -> Non
                 return 0
 
             async def clear() -> None:
-                await make_way(client, step, nothing)
-                calls.append(await stream_info(client, "AGAIN"))
+                await make_way(JetStream(client), step, nothing)
+                calls.append(await JetStream(client).find_stream("AGAIN"))
                 if len(calls) == 1:
                     await create()
 
             await ask(client, "STREAM.DELETE.AGAIN")
             await create()
-            loaded = await Loader(client, saved.backup, (2, 15)).load(step.saved, 3, clear)
+            loaded = await Loader(JetStream(client), saved.backup, (2, 15)).load(step.saved, 3, clear)
             assert (loaded.messages, len(calls) >= 2) == (_SAVED, True)
 
     asyncio.run(scenario())
@@ -250,7 +250,10 @@ def test_a_deleted_account_stays_deleted_and_a_newer_jwt_stays(saved: Saved) -> 
 
     async def held() -> list[set[str]]:
         async with lab.system_client() as system:
-            return [{it.text for it in (await read_copies(system, each.key)).jwts()} for each in (deleted, renewed)]
+            return [
+                {it.text for it in (await read_copies(JetStream(system), each.key)).jwts()}
+                for each in (deleted, renewed)
+            ]
 
     async def change() -> None:
         signer = identity.operator_signing_seed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -15,9 +16,9 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.jetstream.connection import Connection
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
-from symphony_doctor.jetstream.scaling import is_settled, scale
+from symphony_doctor.jetstream.scaling import scale
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
@@ -92,7 +93,9 @@ async def writing(client: Client) -> AsyncIterator[dict[str, list[int]]]:
 
 async def states(system: Client, account: str, stream: str) -> list[dict[str, Any]]:
     """Return the state of a stream on each server that has it."""
-    answers = await Connection(system).ask_all(f"$SYS.REQ.ACCOUNT.{account}.JSZ", b'{"streams": true}', 3)
+    answers = await JetStream(system).read_all(
+        f"$SYS.REQ.ACCOUNT.{account}.JSZ", b'{"streams": true}', lambda got: len(got) == 3
+    )
     details = [each for raw in answers for each in json.loads(raw).get("data", {}).get("stream_detail") or ()]
     return [each["state"] for each in details if each["name"] == stream]
 
@@ -132,7 +135,7 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
 
     async def run() -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            account, key = Connection(client), await key_of(client)
+            account, key = JetStream(client), await key_of(client)
             await fill(client)
             await consumer(client, "ORDERS", "single", num_replicas=1)
             await consumer(client, "EVENTS", "single", num_replicas=1)
@@ -145,7 +148,7 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
             if version != NEWEST:
                 with pytest.raises(RepairRefused, match="would receive messages twice"):
                     await scale(account, names.pop(), 3)
-            ledger = Ledger(account, Servers(Connection(system), 3), tell=pytest.fail)
+            ledger = Ledger(account, Servers(JetStream(system), 3), tell=pytest.fail)
             async with writing(client) as acknowledged:
                 stored = json.dumps(msgspec.to_builtins(await take_record(account, key, names)))
                 record = msgspec.json.decode(stored, type=Record)
@@ -178,19 +181,18 @@ class Killed(BaseException):
     """The end of the doctor."""
 
 
-class Dying(Connection):
-    """Ends right after its n-th change."""
+def dying(client: Client, changes: int) -> JetStream:
+    """Return a client that ends right after its n-th change."""
+    made = itertools.count(1)
 
-    def __init__(self, client: Client, changes: int) -> None:
-        super().__init__(client)
-        self._left = changes
+    class Dying(JetStream, frozen=True):
+        async def change(self, *arguments: Any, **options: Any) -> Any:
+            answer = await super().change(*arguments, **options)
+            if next(made) == changes:
+                raise Killed
+            return answer
 
-    async def change(self, subject: str, body: object) -> dict[str, Any]:
-        answer = await super().change(subject, body)
-        self._left -= 1
-        if not self._left:
-            raise Killed
-        return answer
+    return Dying(client)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -203,7 +205,7 @@ def test_js022_fault_a_scaling_is_killed_after_each_request(version: str, start:
 
     async def interrupt(client: Client, name: str, at: int) -> None:
         with suppress(Killed):
-            await scale(Dying(client, at), name, 3)
+            await scale(dying(client, at), name, 3)
 
     async def prepare() -> Record:
         async with lab.client("alice") as client:
@@ -217,20 +219,18 @@ def test_js022_fault_a_scaling_is_killed_after_each_request(version: str, start:
                     await buckets.put(client, f"{name}.1", b"x")
                     await buckets.put(client, f"{name}.2", b"x")
                 await acknowledge(client, name, "reader", 1)
-            record = await take_record(Connection(client), await key_of(client), killed)
+            record = await take_record(JetStream(client), await key_of(client), killed)
             await asyncio.gather(*(interrupt(client, name, at) for name, (at, _) in killed.items()))
             await control.until(lambda: unsettled(client), within=60)
             return record
 
     async def unsettled(client: Client) -> str | None:
-        infos = [await buckets.request(client, f"STREAM.INFO.{name}") for name in killed]
-        return next(
-            (each["config"]["name"] for each in infos if not is_settled(each, each["config"]["num_replicas"])), None
-        )
+        infos = [await JetStream(client).stream(name) for name in killed]
+        return next((each.name for each in infos if not each.is_settled(each.replicas)), None)
 
     async def compare(record: Record) -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            ledger = Ledger(Connection(client), Servers(Connection(system), 3))
+            ledger = Ledger(JetStream(client), Servers(JetStream(system), 3))
             assert await ledger.compare(record, dict.fromkeys(killed, 3)) == []
 
     record = asyncio.run(prepare())
@@ -252,13 +252,13 @@ def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(s
 
     async def run() -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            account, key = Connection(client), await key_of(client)
+            account, key = JetStream(client), await key_of(client)
             await fill(client)
             record = await take_record(account, key, ["EVENTS"])
             async with writing(client) as acknowledged:
                 await buckets.request(client, "STREAM.UPDATE.EVENTS", {**record.streams[0].config, "num_replicas": 3})
                 await scale(account, "EVENTS", 3)
-            ledger = Ledger(account, Servers(Connection(system), 3), seconds=3.0)
+            ledger = Ledger(account, Servers(JetStream(system), 3), seconds=3.0)
             found = await ledger.compare(record, {"EVENTS": 3})
             if not found:
                 await until_whole(system, key, "EVENTS", acknowledged["EVENTS"][-1], 5)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from symphony_doctor.changes.frame import Change
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.remedies.actions import meta
@@ -42,7 +43,7 @@ def test_only_the_server_that_was_meant_counts(start: Callable[..., Lab]) -> Non
                 assert name.get() == each.server_name
         async with lab.system_client() as system:
             frame = MadeFrame(lab.root)
-            action_io = StepIO(system, Change(frame), frame.access, frame.journal.step("", "", ""))
+            action_io = StepIO(JetStream(system), Change(frame), frame.access, frame.journal.step("", "", ""))
             assert list(await asyncio.gather(*(meta._answers(action_io, each) for each in ("node", "node1")))) == [
                 False,
                 True,

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.model.scaling_mark import Mark, pinned, with_mark
 from symphony_doctor.safety.ledger import (
     ConsumerCopy,
@@ -21,7 +22,6 @@ from symphony_doctor.safety.ledger import (
     full_servers,
     newly_full,
     original_holder,
-    stream_copy,
 )
 from symphony_doctor.safety.scaling import obstacle, stages
 
@@ -152,8 +152,7 @@ def test_an_interrupted_scaling_is_compared_with_what_the_owner_configured() -> 
 def test_a_mirror_that_followed_still_does(before: float, now: float, *, stalls: bool) -> None:
     def silent(seconds: float) -> dict[str, float]:
         mirror = {"name": "ORIGIN", "active": seconds * 1e9 if seconds > 0 else -1}
-        info = {"config": CONFIG, "state": {"messages": 0, "first_seq": 0, "last_seq": 0}, "mirror": mirror}
-        return stream_copy(info, ()).silent
+        return StreamInfo(State(0, 0, 0, 0), mirror=mirror).silent
 
     every = differences(reading(scaled(silent=silent(now))), before=replace(BEFORE, silent=silent(before)))
     assert [each.text for each in every] == ["stream S does not follow ORIGIN"] * stalls

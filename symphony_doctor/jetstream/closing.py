@@ -1,0 +1,92 @@
+"""Closed streams: configurations that accept no message, with a mark that survives an interruption.
+
+A stream is restored closed, and opened when every replica has been compared with the backup. So a marked stream has no
+message of a client, and can always be restored again. A stream that is to be replaced is closed first, so that no
+message is acknowledged between its last copy and its deletion. A join closes memory streams for the same reason.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.responses import Config, StreamInfo
+
+_RESTORING: Final = "symphony-doctor.restoring"
+_REPLACING: Final = "symphony-doctor.replacing"
+_OWN_SUBJECTS: Final = "_symphony_doctor."
+_IN_FLIGHT: Final = 0.25
+"""Seconds without a new message after which a closed stream has stored all that it accepted."""
+
+
+def closed(config: Mapping[str, Any], purpose: str = "closed") -> Config:
+    """Return a configuration whose only subject is the doctor's own, and names the ``purpose``."""
+    kept = {key: value for key, value in config.items() if key != "subject_transform"}
+    return kept if config.get("mirror") else {**kept, "subjects": [f"{_OWN_SUBJECTS}{purpose}.{config['name']}"]}
+
+
+def is_closed(config: Mapping[str, Any], purpose: str = "closed") -> bool:
+    """Tell whether a stream is closed for this purpose."""
+    return config.get("subjects") == [f"{_OWN_SUBJECTS}{purpose}.{config['name']}"]
+
+
+def has_own_subjects(config: Mapping[str, Any]) -> bool:
+    """Tell whether a stream has a subject of the doctor, for any purpose."""
+    return any(each.startswith(_OWN_SUBJECTS) for each in config.get("subjects") or ())
+
+
+async def close_stream(client: JetStream, config: Config) -> StreamInfo:
+    """Apply a ``closed`` configuration, and return the stream after the last accepted message."""
+    info = await client.update_stream(config)
+    while True:
+        await asyncio.sleep(_IN_FLIGHT)
+        last, info = info.state.last_seq, await client.stream(info.name)
+        if info.config.get("subjects") != config["subjects"]:
+            raise RequestFailed(f"a client has changed the existing stream {info.name}. Stop that client")
+        if info.state.last_seq == last or config.get("sources"):
+            return info
+
+
+def for_restore(config: Mapping[str, Any], backup: str) -> Config:
+    """Return the configuration with which a stream is restored: without its subjects and its sources."""
+    kept = {key: value for key, value in closed(config).items() if key != "sources"}
+    return {**kept, "sealed": False, "metadata": {**(config.get("metadata") or {}), _RESTORING: backup}}
+
+
+def restoring(config: Mapping[str, Any]) -> str:
+    """Return the backup from which a stream is being restored; empty for any other stream."""
+    # a client that updates the stream can keep the mark, and give it subjects
+    is_own = all(each.startswith(_OWN_SUBJECTS) for each in config.get("subjects") or ())
+    return str((config.get("metadata") or {}).get(_RESTORING, "")) if is_own else ""
+
+
+def for_replacement(config: Mapping[str, Any]) -> Config:
+    """Return the configuration of an existing stream without its subjects, which ``reopened`` gives back."""
+    if not config.get("subjects") or config.get("sealed") or is_replacing(config):
+        return dict(config)
+    kept = {key: config[key] for key in ("subjects", "subject_transform") if key in config}
+    return {**closed(config), "metadata": {**(config.get("metadata") or {}), _REPLACING: json.dumps(kept)}}
+
+
+def is_replacing(config: Mapping[str, Any]) -> bool:
+    """Tell whether a stream was closed for its replacement."""
+    return _REPLACING in (config.get("metadata") or {}) and is_closed(config)
+
+
+def reopened(config: Mapping[str, Any]) -> Config:
+    """Return the configuration that a stream had before ``for_replacement``."""
+    metadata = dict(config.get("metadata") or {})
+    try:
+        kept = dict(json.loads(metadata.pop(_REPLACING)))
+    except (KeyError, ValueError, TypeError):
+        return dict(config)
+    kept = kept if is_replacing(config) else {}
+    return {
+        **config,
+        **{key: kept[key] for key in ("subjects", "subject_transform") if key in kept},
+        "metadata": metadata,
+    }

@@ -1,0 +1,184 @@
+"""The responses of servers, with the fields that are used.
+
+A configuration stays the server's own JSON: an update resets what it omits, and a newer server has more settings.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Generic, TypeVar
+
+from msgspec import Struct
+
+from symphony_doctor.model import timing
+from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable, origin_key
+
+T = TypeVar("T")
+
+Config = dict[str, Any]
+
+
+class Peer(Struct, frozen=True):
+    """A follower in a Raft group. ``peer`` is its id, and ``active`` the nanoseconds since the last contact."""
+
+    name: str = ""
+    peer: str = ""
+    current: bool = False
+    offline: bool = False
+    active: int = 0
+
+    @property
+    def is_current(self) -> bool:
+        """Tell whether it is online, and has all entries."""
+        return self.current and not self.offline
+
+
+class Group(Struct, frozen=True):
+    """A Raft group. ``desired`` is set while a server from 2.15 on changes its peers, or those of its consumers."""
+
+    name: str = ""
+    leader: str = ""
+    replicas: tuple[Peer, ...] = ()
+    desired: dict[str, Any] | None = None
+    cluster_size: int = 0
+    quorum_needed: int | None = None
+
+
+class Replicated(Struct, frozen=True, kw_only=True):
+    """A stream or a consumer."""
+
+    config: Config = {}
+    created: str = ""
+    cluster: Group = Group()
+
+    @property
+    def members(self) -> int:
+        """Return how many servers store it."""
+        return 1 + len(self.cluster.replicas)
+
+    @property
+    def is_led(self) -> bool:
+        """Tell whether it has a leader or needs none. Until the election, a response has no state."""
+        return bool(self.cluster.leader) or not (self.cluster.name or self.cluster.replicas)
+
+    def is_settled(self, replicas: int) -> bool:
+        """Tell whether the leader reports exactly ``replicas`` replicas, all of them current."""
+        are_current = all(each.is_current for each in self.cluster.replicas)
+        return self.is_led and self.members == replicas and are_current and not self.cluster.desired
+
+    def servers(self, sender: str) -> tuple[str, tuple[str, ...]]:
+        """Return the leader and all members. The ``sender`` of the response is the leader if it is standalone."""
+        leader = self.cluster.leader or ("" if self.cluster.replicas else sender)
+        return leader, tuple(sorted({leader, *(each.name for each in self.cluster.replicas)} - {""}))
+
+
+class Sequences(Struct, frozen=True):
+    """A position of a consumer."""
+
+    stream_seq: int
+    consumer_seq: int
+
+
+class ConsumerInfo(Replicated, frozen=True):
+    """CONSUMER.INFO, or a consumer in JSZ."""
+
+    name: str
+    delivered: Sequences
+    ack_floor: Sequences
+    num_ack_pending: int = 0
+    num_pending: int = 0
+
+    def as_copy(self, sender: str) -> ConsumerCopy:
+        """Convert the consumer to the ledger's type."""
+        delivered, floor = (Position(each.stream_seq, each.consumer_seq) for each in (self.delivered, self.ack_floor))
+        return ConsumerCopy(self.name, self.config, self.created, delivered, floor, *self.servers(sender))
+
+
+class State(Struct, frozen=True):
+    """The contents of a stream. ``consumer_count`` counts only the consumers on the server that responds."""
+
+    messages: int
+    bytes: int
+    first_seq: int
+    last_seq: int
+    first_ts: str | None = None
+    last_ts: str | None = None
+    consumer_count: int = 0
+
+
+class StreamInfo(Replicated, frozen=True):
+    """STREAM.INFO, or a stream in JSZ. ``mirror`` and ``sources`` have the settings and the state of its origins."""
+
+    state: State
+    ts: str = ""
+    mirror: Config | None = None
+    sources: tuple[Config, ...] = ()
+    consumer_detail: tuple[ConsumerInfo, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """Return the name of the stream."""
+        return str(self.config["name"])
+
+    @property
+    def replicas(self) -> int:
+        """Return the configured number of replicas."""
+        return int(self.config["num_replicas"])
+
+    @property
+    def version(self) -> str:
+        """Return the version of the server that responded; empty before 2.11."""
+        return str((self.config.get("metadata") or {}).get("_nats.ver", ""))
+
+    @property
+    def silent(self) -> dict[str, float]:
+        """Return the seconds since the last contact with each origin, -1 for never."""
+        origins = (self.mirror,) if self.mirror else self.sources
+        active = {origin_key(each): each.get("active", -1) for each in origins}
+        return {key: each / timing.NANOSECONDS if each >= 0 else -1.0 for key, each in active.items()}
+
+    def as_copy(self, sender: str = "") -> StreamCopy:
+        """Convert the stream with its durable consumers to the ledger's type."""
+        numbers = self.state.messages, self.state.first_seq, self.state.last_seq
+        consumers = tuple(each.as_copy(sender) for each in self.consumer_detail if is_durable(each.config))
+        return StreamCopy(self.name, self.config, self.created, *numbers, *self.servers(sender), self.silent, consumers)
+
+
+class Confirmation(Struct, frozen=True):
+    """The response to a change that returns no state."""
+
+    success: bool = False
+
+
+class Message(Struct, frozen=True):
+    """A stored message."""
+
+    subject: str
+    seq: int
+    time: str
+    hdrs: bytes = b""
+    data: bytes = b""
+
+
+class Page(Struct, Generic[T], frozen=True):
+    """A page of a list of streams or consumers. ``missing`` and ``offline`` name those that did not respond."""
+
+    total: int
+    limit: int
+    streams: list[T] | None = None
+    consumers: list[T] | None = None
+    missing: list[str] | None = None
+    offline: dict[str, str] | None = None
+
+
+class AccountDetail(Struct, frozen=True):
+    """The streams of an account on one server."""
+
+    id: str = ""
+    stream_detail: tuple[StreamInfo, ...] = ()
+
+
+class Jsz(Struct, frozen=True):
+    """The JetStream state of one server."""
+
+    meta_cluster: Group | None = None
+    account_details: tuple[AccountDetail, ...] = ()

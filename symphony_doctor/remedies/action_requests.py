@@ -1,0 +1,65 @@
+"""The requests of ``ActionIO``, for plugins: each is sent once, and an error of the server is a normal response."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from symphony_doctor.jetstream.client import JetStream, encode
+from symphony_doctor.jetstream.connection import WINDOW
+from symphony_doctor.jetstream.errors import RequestUncertain
+from symphony_doctor.model.action import RepairRefused, RepairUncertain
+from symphony_doctor.polling import poll
+
+
+class ActionRequests:
+    """An untyped face on the client. ``before_change`` raises if the step may not change anything yet."""
+
+    def __init__(self, client: JetStream | None, seconds: float, before_change: Callable[[], None]) -> None:
+        self._client = client and replace(client, seconds=seconds, before_change=before_change)
+        self._before_change = before_change
+
+    @property
+    def client(self) -> JetStream:
+        """Return the client of the step's account."""
+        if self._client is None:
+            raise RepairRefused("the step did not request access to a server, which is a bug")
+        return self._client
+
+    async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
+        """Send a request, and return the response as a JSON object."""
+        try:
+            return msgspec.json.decode(await self.client.request(subject, encode(body)), type=dict[str, Any])
+        except RequestUncertain as error:
+            raise RepairUncertain(str(error)) from None  # for a plugin, it must not be a RepairFailed too
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            raise RepairUncertain(f"the response to {subject} is not a JSON object") from None
+
+    async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
+        """Send a request to all servers, and return up to ``expect`` responses that arrive in time."""
+        seconds = min(WINDOW, self.client.seconds)
+        return tuple(await self.client.broadcast(subject, body, lambda got: len(got) >= expect, seconds, repeats=False))
+
+    async def change(self, subject: str, body: object) -> dict[str, Any]:
+        """Send a change."""
+        self._before_change()
+        return await self.ask(subject, body)
+
+    async def change_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
+        """Send a change to every server."""
+        self._before_change()
+        return await self.ask_all(subject, body, expect)
+
+    async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
+        """Poll until the condition holds or ``seconds`` have passed, also through requests without a response."""
+        async for _ in poll(seconds):
+            with suppress(RepairUncertain):
+                if await condition():
+                    return True
+            if self._client is not None and self._client.is_closed:
+                raise RepairUncertain(self._client.why_closed)
+        return False
