@@ -19,7 +19,7 @@ from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import issued_at
 from symphony_doctor.jetstream.closing import is_replacing, restoring
-from symphony_doctor.jetstream.servers import StreamRecord
+from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen

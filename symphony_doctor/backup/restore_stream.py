@@ -18,7 +18,7 @@ from symphony_doctor.jetstream.closing import for_restore, reopened
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, Code, RequestFailed, ignoring
 from symphony_doctor.jetstream.responses import Config, State, StreamInfo
 from symphony_doctor.jetstream.scaling import scale
-from symphony_doctor.jetstream.stream_backup import Head, upload
+from symphony_doctor.jetstream.snapshots import Head, upload
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import StreamCopy
 from symphony_doctor.sources.backups import Backup, reason_of

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from symphony_doctor.backup.folder import EarlierCopies, OpenFolder
+from symphony_doctor.backup.live_stream import ELECTION, LiveStream, read_stream
 from symphony_doctor.backup.progress import Progress
 from symphony_doctor.backup.save_plan import PlannedStream, SavePlan, is_definition
 from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
@@ -25,7 +26,6 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import has_own_subjects, restoring
 from symphony_doctor.jetstream.errors import Code, RequestFailed
 from symphony_doctor.jetstream.resolvers import look_up
-from symphony_doctor.jetstream.stream_state import ELECTION, LiveStream, read_stream
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen

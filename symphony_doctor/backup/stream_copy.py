@@ -14,6 +14,7 @@ from typing import Any, BinaryIO, Final, Literal
 
 from msgspec.structs import asdict, replace
 
+from symphony_doctor.backup.live_stream import LiveStream, read_stream
 from symphony_doctor.backup.memory_streams import read_messages, state_entries
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats import stream_archive
@@ -22,8 +23,7 @@ from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, MET
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import Code, RequestFailed, failing_as
 from symphony_doctor.jetstream.responses import StreamInfo
-from symphony_doctor.jetstream.stream_backup import Head, snapshot
-from symphony_doctor.jetstream.stream_state import LiveStream, read_stream
+from symphony_doctor.jetstream.snapshots import Head, snapshot
 
 Advance = Callable[[int], None]
 

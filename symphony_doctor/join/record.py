@@ -19,7 +19,7 @@ from msgspec import Struct, field
 from symphony_doctor.atomic_files import write_all, writing
 from symphony_doctor.errors import InputError, JournalError, UsageError
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.jetstream.servers import StreamRecord
+from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.sources.files.reading import read_file
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
-from symphony_doctor.jetstream.servers import StreamRecord
+from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.record import JoinRecord
 from symphony_doctor.join.site import Site, Tell, together, with_own_data
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain

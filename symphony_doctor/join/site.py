@@ -16,7 +16,7 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
 from symphony_doctor.jetstream.login import Endpoint, connect
-from symphony_doctor.jetstream.servers import ServerState, StreamRecord, read_all_streams, read_state
+from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.configuration import NodeFiles, PlannedNode
 from symphony_doctor.join.memory import (
     bring_back,

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.servers import StreamRecord
+from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.configuration import NATS, PlannedNode
 from symphony_doctor.join.memory import create_again
 from symphony_doctor.join.nats_config import without_tag

@@ -11,7 +11,7 @@ from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
-from symphony_doctor.jetstream.servers import StreamRecord, read_state, read_streams
+from symphony_doctor.jetstream.server_reports import StreamRecord, read_state, read_streams
 from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.join.record import Phase

@@ -42,7 +42,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.login import connect
-from symphony_doctor.jetstream.servers import read_all_streams, read_state
+from symphony_doctor.jetstream.server_reports import read_all_streams, read_state
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster

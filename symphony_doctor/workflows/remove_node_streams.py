@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.access import endpoints_of, log_in
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
-from symphony_doctor.jetstream import ledger, moving, scaling
+from symphony_doctor.jetstream import evacuation, ledger, scaling
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, Servers
@@ -85,11 +85,11 @@ class StreamWork(Struct, frozen=True):
 
         async def one(book: Ledger, plan: StreamPlan) -> None:
             if plan.treatment is Treatment.MOVE and book.servers is not None:
-                await moving.move(book.account, book.servers.system, plan.account, plan.name, self.removal.server)
+                await evacuation.move(book.account, book.servers.system, plan.account, plan.name, self.removal.server)
             elif plan.treatment is Treatment.RAISE or plan.is_marked:
                 await scaling.scale(book.account, plan.name, max(plan.had, plan.replicas))
             if plan.consumers:
-                await moving.replicate_consumers(book.account, plan.name, plan.consumers)
+                await evacuation.replicate_consumers(book.account, plan.name, plan.consumers)
 
         await self._by_stream(self.removal.unprepared, one)
 
@@ -99,9 +99,9 @@ class StreamWork(Struct, frozen=True):
 
         async def one(book: Ledger, plan: StreamPlan) -> None:
             if plan.consumers:
-                await moving.replicate_consumers(book.account, plan.name, plan.consumers, dead=peer)
+                await evacuation.replicate_consumers(book.account, plan.name, plan.consumers, dead=peer)
             if plan.treatment is Treatment.REPLACE:
-                await moving.hold(book.account, plan.name, peer)
+                await evacuation.hold(book.account, plan.name, peer)
 
         affected = (*self.removal.treated(Treatment.REPLACE), *self.removal.treated(Treatment.LOWER))
         await self._by_stream((each for each in affected if each.is_interest or each.consumers), one)
@@ -112,13 +112,13 @@ class StreamWork(Struct, frozen=True):
         recorded = {each.account for each in records}
 
         async def one(book: Ledger, plan: StreamPlan) -> None:
-            await moving.await_replacement(book.account, plan.name, self.removal.peer)
+            await evacuation.await_replacement(book.account, plan.name, self.removal.peer)
             if plan.treatment is Treatment.LOWER:
                 # refuses if the copy that is sure to stay lacks messages
                 await ScalingGuard(book, plan.account, ()).record(plan.name, plan.replicas)
             await scaling.scale(book.account, plan.name, plan.replicas)
             if plan.consumers:
-                await moving.replicate_consumers(book.account, plan.name, plan.consumers)
+                await evacuation.replicate_consumers(book.account, plan.name, plan.consumers)
 
         # held interest streams keep acknowledged messages, so they go first
         changed = (each for each in self.removal.streams if each.changes or each.account in recorded)
@@ -172,7 +172,7 @@ class StreamWork(Struct, frozen=True):
             return []
         turns, seconds = asyncio.Semaphore(_ACCOUNTS_AT_ONCE), max(self.keys.seconds, _ALL_STREAMS)
         async with (
-            self.system((*ledger.SYSTEM_SUBJECTS, f"{moving.MOVE}.*.*")) as system,
+            self.system((*ledger.SYSTEM_SUBJECTS, f"{evacuation.MOVE}.*.*")) as system,
             self.keys.clients(self.cluster, self.endpoints, _LASTS) as clients,
         ):
             servers = Servers(system, sum(node.is_up for node in self.cluster.nodes), seconds)

@@ -12,7 +12,7 @@ from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.resolvers import read_copies
-from symphony_doctor.jetstream.stream_backup import Head, upload
+from symphony_doctor.jetstream.snapshots import Head, upload
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.changes.account_logins import AccountLogins
-from symphony_doctor.jetstream.servers import ServerState, StreamRecord
+from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
 from symphony_doctor.join.memory import NamedLoss, restart_losses
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.record import JoinRecord, Phase, RecordFile

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.jetstream.servers import ServerState, StreamRecord
+from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
 from symphony_doctor.join import plan as join_plan
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.safety.preflight import AccountRoom, Room

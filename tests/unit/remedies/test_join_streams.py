@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.errors import InputError
-from symphony_doctor.jetstream.servers import ConsumerRecord, ServerState, StreamRecord
+from symphony_doctor.jetstream.server_reports import ConsumerRecord, ServerState, StreamRecord
 from symphony_doctor.join.memory import restart_losses
 from symphony_doctor.join.record import Phase, RecordFile
 from symphony_doctor.join.state import ChangedMeanwhile, as_stopped, assets, digests, write_state
