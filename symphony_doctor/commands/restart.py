@@ -70,11 +70,11 @@ def command(
     """  # noqa: D301 - \b keeps click from joining lines
     import msgspec
 
+    from symphony_doctor.changes.restarter import WITHIN
     from symphony_doctor.safety.gate import Consent
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
-    from symphony_doctor.workflows.restarter import WITHIN
 
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")

@@ -13,6 +13,7 @@ from symphony_doctor.changes.access import endpoints_of, temporary_user
 from symphony_doctor.changes.frame import Frame, GateRefused, Outdated
 from symphony_doctor.changes.journal import Journal, StepRecord, last_of_each
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
+from symphony_doctor.changes.restarter import WITHIN, Restarter, RestartFailed
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.join.text import wrapped
@@ -27,7 +28,6 @@ from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.stopping import Stopping, stopping
 from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
-from symphony_doctor.workflows.restarter import WITHIN, Restarter, RestartFailed
 
 
 class NoCredentials(DoctorError):  # noqa: N818 - named by what it is

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.frame import Frame, GateRefused
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.restarter import Restarter, RestartFailed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Severity
@@ -18,7 +19,6 @@ from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.plan import PlannedRestart
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.steps.earlier_commands import typed
-from symphony_doctor.workflows.restarter import Restarter, RestartFailed
 
 
 def due(

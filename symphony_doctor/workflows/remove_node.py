@@ -19,6 +19,7 @@ from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.removal_journal import RemovalJournal
+from symphony_doctor.changes.restarter import Phase, Restarter
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES
@@ -45,7 +46,6 @@ from symphony_doctor.safety.removal import (
     plan_removal,
 )
 from symphony_doctor.workflows.remove_node_streams import StreamWork
-from symphony_doctor.workflows.restarter import Phase, Restarter
 
 _SETTLES: Final = 120.0
 """Seconds in which the cluster must follow a change."""

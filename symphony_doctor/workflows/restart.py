@@ -14,6 +14,7 @@ from symphony_doctor.changes.frame import Change, Declined, Frame, GateRefused, 
 from symphony_doctor.changes.leaders import meta_leader
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
+from symphony_doctor.changes.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
@@ -26,7 +27,6 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import server_id
-from symphony_doctor.workflows.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
 
 FAILED, INCOMPLETE = 1, 3
 

@@ -14,6 +14,7 @@ from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restart_record import VALID, RestartRecord, open_record
+from symphony_doctor.changes.restarter import Restarter, in_order
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -23,7 +24,6 @@ from symphony_doctor.safety.recovery import is_reporting, lagging, losses
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
-from symphony_doctor.workflows.restarter import Restarter, in_order
 from tests.support.frames import NO_FINDINGS, MadeFrame, without
 from tests.support.virtual_time import run
 
@@ -147,7 +147,7 @@ def test_a_failed_command_is_reported_with_its_last_lines(tmp_path: Path) -> Non
 
 def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its server names it in the health check. The stalled node is not a successor."""
-    monkeypatch.setattr("symphony_doctor.workflows.restarter._STALLED", -1.0)
+    monkeypatch.setattr("symphony_doctor.changes.restarter._STALLED", -1.0)
     problem = f"JetStream stream '{USER} > CACHE' is not current: group node unhealthy"
     stalled = changed(cache(1500, node2=300), "node2", health=Seen(Health(ok=False, problems=(problem,)), "HEALTHZ"))
     samples, moves = [stalled, stalled, cache(1500)], list[Lead]()
@@ -156,7 +156,7 @@ def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.
         moves.extend(leads)
         return Moved(moved=len(leads))
 
-    monkeypatch.setattr("symphony_doctor.workflows.restarter.move_leaders", mover)
+    monkeypatch.setattr("symphony_doctor.changes.restarter.move_leaders", mover)
     frame = MadeFrame(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
     assert run(Restarter(Change(frame), Consent()).recover("node2", (NO_FINDINGS, cache(1500))))
     assert moves == [Lead("node1", USER, ("node3",), "CACHE")]
