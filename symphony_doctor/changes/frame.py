@@ -73,7 +73,7 @@ class Observer(Protocol):
     async def observe(self, request: Request) -> Cluster:
         """Return the present state."""
 
-    async def diagnose(self, request: Request, checks: Sequence[Check], wait: float) -> Diagnosis:
+    async def diagnose(self, request: Request, checks: Sequence[Check], wait: float | None) -> Diagnosis:
         """Return the present state with the findings of some checks."""
 
 
@@ -134,8 +134,11 @@ class Frame:
         """Read the cluster again, without checks."""
         return self.remember(await self._observer.observe(self.request))
 
-    async def diagnose(self, checks: Sequence[Check] | None = None, wait: float = 0.0) -> Diagnosis:
-        """Read the cluster again, and run some checks, by default all. ``wait`` is the option of `run`."""
+    async def diagnose(self, checks: Sequence[Check] | None = None, wait: float | None = None) -> Diagnosis:
+        """Read the cluster again, and run some checks, by default all.
+
+        With any ``wait``, this works like `run --wait`: findings count only if they last.
+        """
         checks = self.checks if checks is None else checks
         self.report, cluster = await self._observer.diagnose(self.request, checks, wait)
         return self.report, self.remember(cluster)

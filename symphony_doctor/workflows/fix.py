@@ -104,7 +104,7 @@ async def diagnose_and_repair(
     """
     report, _ = await frame.diagnose(chosen, wait)
     if await frame.remove_left_keys():
-        report, _ = await frame.diagnose(chosen)
+        report, _ = await frame.diagnose(chosen, 0.0)
     repair, is_outdated = Repair(frame, providers), False
     try:
         report = await repair.in_rounds(report, chosen)

@@ -49,9 +49,14 @@ class _Live(Struct, frozen=True):
     async def observe(self, request: Request) -> Cluster:
         return await observe(await _present(request), self.known)
 
-    async def diagnose(self, request: Request, checks: Sequence[Check], wait: float) -> Diagnosis:
+    async def diagnose(self, request: Request, checks: Sequence[Check], wait: float | None) -> Diagnosis:
         return await diagnose_with_snapshot(
-            await _present(request), checks, self.known, problems=self.problems, wait=wait
+            await _present(request),
+            checks,
+            self.known,
+            problems=self.problems,
+            wait=wait or 0.0,
+            confirms=wait is not None,
         )
 
 

@@ -238,6 +238,11 @@ def killing_service(root: Path, action: str, node: str = "*", condition: str = "
     )
 
 
+def crashing_service(root: Path, action: str, pid: int) -> str:
+    """Return a ``--service`` that kills the server with the process ``pid`` before its first such action."""
+    return lab_service(root, f'[ "$1" = {action} ] && mkdir {root}/crashed 2>/dev/null && kill -9 {pid}')
+
+
 def assert_clean(text: str) -> None:
     """No traceback and no seed is in what was printed."""
     assert "Traceback" not in text, text

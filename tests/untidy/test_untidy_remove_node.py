@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.program import PROGRAM, lab_service
+from tests.support.program import PROGRAM, crashing_service, lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.site import Site
@@ -99,6 +99,29 @@ def test_four_nodes_become_three_under_load(tmp_path: Path) -> None:
             async with clients.busy(one):
                 assert (await commands.run(_command(one, "node4"))).status == 0
             await _assert_three_nodes(one)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("nodes", [4, 5], ids=["quorum lost", "quorum kept"])
+def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: Path, nodes: int) -> None:
+    """node2 is killed at the moment at which the removed node stops."""
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=nodes) as one:
+            name = f"node{nodes}"
+            await _place(one, name, ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            before = {node.name: node.pid for node in one.lab.nodes}
+            command = _command(one, name, "--service", crashing_service(one.root, "stop", before["node2"]))
+            async with clients.busy(one):
+                stopped = await commands.run(command)
+                assert (stopped.status, "remove the peer ..." in stopped.output) == (1, False)
+                assert {node.name: node.pid for node in one.lab.nodes} == before | {"node2": None, name: None}
+                await one.lab.start_node("node2")
+                assert (await commands.run(command)).status == 0
+            assert [each.name for each in one.lab.nodes if each.pid is None] == [name]
+            _expect_replicated_consumers(one)
+            assert await audit.after_change(one) == []
 
     asyncio.run(scenario())
 

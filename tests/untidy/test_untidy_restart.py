@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shlex
 import signal
 import sys
@@ -15,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab import buckets
-from tests.support.program import PROGRAM, lab_service
+from tests.support.program import PROGRAM, crashing_service, lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site
 from tests.untidy.data import Name
@@ -94,6 +95,33 @@ def test_a_restart_under_load_loses_nothing(tmp_path: Path) -> None:
             before = {node.name: node.pid for node in one.lab.nodes}
             async with clients.busy(one):
                 assert (await commands.run(_restart(one, "--temporary-keys"))).status == 0
+            assert all(node.pid not in {None, before[node.name]} for node in one.lab.nodes)
+            # with interest retention, a restarted replica can miss an acknowledgement
+            one.records["alice", "EVENTS"].may_keep_more = True
+            assert await audit.audit(one, is_last=True) == []
+
+    asyncio.run(scenario())
+
+
+def test_a_restart_stops_when_a_second_node_fails_and_continues_later(tmp_path: Path) -> None:
+    """The last node of the plan is killed while the first one is down."""
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3) as one:
+            await _replicate(one)
+            before = {node.name: node.pid for node in one.lab.nodes}
+            first, second, last = re.findall(r"\d\. (node\d)", (await commands.run(_restart(one, "--dry-run"))).output)
+            command = _restart(one, "--temporary-keys", "--service", crashing_service(one.root, "start", before[last]))
+            async with clients.busy(one):
+                stopped = await commands.run(command)
+                assert (stopped.status, f"{last} went down during the restart of {first}" in stopped.output) == (
+                    1,
+                    True,
+                )
+                assert (one.lab.node(second).pid, one.lab.node(last).pid) == (before[second], None)
+                restarted = one.lab.node(first).pid
+                assert (await commands.run(command)).status == 0
+            assert one.lab.node(first).pid == restarted
             assert all(node.pid not in {None, before[node.name]} for node in one.lab.nodes)
             # with interest retention, a restarted replica can miss an acknowledgement
             one.records["alice", "EVENTS"].may_keep_more = True
