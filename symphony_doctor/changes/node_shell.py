@@ -11,8 +11,8 @@ import os
 import re
 import shlex
 import shutil
-import signal
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from asyncio.subprocess import DEVNULL, PIPE, Process
+from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -23,8 +23,7 @@ from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import paste_lines
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, Pod
-from symphony_doctor.sources.child_environment import child_environment
-from symphony_doctor.sources.child_start import complete_start
+from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.discovery.docker import DockerVolumes, docker_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line
@@ -302,30 +301,22 @@ class NodeShell(Struct, frozen=True):
         self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = _COPY_SECONDS
     ) -> None:
         """Run ``arguments`` on this node, and pipe the output to the command ``reading`` on the node ``other``."""
-        environment = child_environment(self.environment)
-        started: list[asyncio.subprocess.Process] = []
-
-        async def start(command: Sequence[str], source: int, target: int | None) -> None:
-            starting = asyncio.create_subprocess_exec(
-                *command, stdin=source, stdout=target, env=environment, start_new_session=True
-            )
-            await complete_start(starting, started.append)
-
-        reader, writer = os.pipe()
-        try:
+        here = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
+        there = other.command(_IN_DIRECTORY, (other.working_directory, *reading))
+        async with contextlib.AsyncExitStack() as stack:
+            reader, writer = os.pipe()
             try:
-                here = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
-                await start(here, asyncio.subprocess.DEVNULL, writer)
-                await start(other.command(_IN_DIRECTORY, (other.working_directory, *reading)), reader, None)
+                sender = child_process(here, self.environment, stdout=writer, stderr=None)
+                receiver = child_process(there, self.environment, stdin=reader, stdout=None, stderr=None)
+                started = [await stack.enter_async_context(each) for each in (sender, receiver)]
             finally:
                 os.close(reader)
                 os.close(writer)
-            async with asyncio.timeout(seconds):
-                statuses = [await each.wait() for each in started]
-        except TimeoutError:
-            raise self._failure(f"the copy to {other.name} did not end within {seconds:g} s", b"") from None
-        finally:
-            await _kill(started)
+            try:
+                async with asyncio.timeout(seconds):
+                    statuses = [await each.wait() for each in started]
+            except TimeoutError:
+                raise self._failure(f"the copy to {other.name} did not end within {seconds:g} s", b"") from None
         if any(statuses):
             raise self._failure(f"cannot copy to {other.name}", b"")
 
@@ -339,46 +330,23 @@ class NodeShell(Struct, frozen=True):
     async def _run(
         self, script: str, *arguments: str, data: bytes = b"", seconds: float = _SECONDS
     ) -> tuple[int, bytes, bytes]:
-        started: list[asyncio.subprocess.Process] = []
         try:
-            process = await self._start(started, script, arguments, errors=asyncio.subprocess.PIPE)
-            async with asyncio.timeout(seconds):
+            async with self.started(script, *arguments, errors=PIPE) as process, asyncio.timeout(seconds):
                 output, errors = await process.communicate(data)
         except TimeoutError:
             raise self._failure(f"no result within {seconds:g} s", b"") from None
-        except OSError as error:
-            raise self._failure(f"cannot run a shell: {error.strerror}", b"") from None
-        finally:
-            await _kill(started)
         return process.returncode or 0, output, errors
 
     @contextlib.asynccontextmanager
-    async def started(self, script: str, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    async def started(self, script: str, *arguments: str, errors: int = DEVNULL) -> AsyncIterator[Process]:
         """Run a shell script on the node's host until the block ends. Raises ``NodeFailed``."""
-        started: list[asyncio.subprocess.Process] = []
-        try:
+        shell = child_process(self.command(script, arguments), self.environment, stdin=PIPE, stderr=errors)
+        async with contextlib.AsyncExitStack() as stack:
             try:
-                process = await self._start(started, script, arguments, errors=asyncio.subprocess.DEVNULL)
+                process = await stack.enter_async_context(shell)
             except OSError as error:
                 raise self._failure(f"cannot run a shell: {error.strerror}", b"") from None
             yield process
-        finally:
-            await _kill(started)
-
-    async def _start(
-        self, started: list[asyncio.subprocess.Process], script: str, arguments: tuple[str, ...], *, errors: int
-    ) -> asyncio.subprocess.Process:
-        """Start a shell script on the node's host. An interrupt leaves its process in ``started``."""
-        start = asyncio.create_subprocess_exec(
-            *self.command(script, arguments),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=errors,
-            env=child_environment(self.environment),
-            start_new_session=True,
-        )
-        await complete_start(start, started.append)
-        return started[0]
 
     def command(self, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
         """Return the program and its arguments that run a shell script on the node's host."""
@@ -421,13 +389,3 @@ def shell_of(
     is_docker = isinstance(host, ContainerHost) and not host.is_pod
     volumes = docker_of(environment).volumes(host.host) if is_docker and host is not None else _NO_VOLUMES
     return NodeShell(name, place, environment, service, volumes, None if is_docker else pod)
-
-
-async def _kill(processes: Iterable[asyncio.subprocess.Process]) -> None:
-    """Kill the processes that still run, with their process groups."""
-    for each in processes:
-        if each.returncode is None:
-            # it may have ended already, before asyncio noticed
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(each.pid, signal.SIGKILL)
-            await each.wait()

@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import contextlib
+import os
+import signal
+from asyncio.subprocess import DEVNULL, PIPE, Process
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from typing import Any, TypeVar
+
+from symphony_doctor.sources.child_environment import child_environment
 
 T = TypeVar("T")
 
@@ -23,3 +29,29 @@ async def complete_start(start: Coroutine[Any, Any, T], keep: Callable[[T], obje
             await asyncio.wait([starting])
         if starting.exception() is None:
             keep(starting.result())
+
+
+@contextlib.asynccontextmanager
+async def child_process(
+    command: Sequence[str],
+    environment: Mapping[str, str],
+    *,
+    stdin: int = DEVNULL,
+    stdout: int | None = PIPE,
+    stderr: int | None = DEVNULL,
+) -> AsyncIterator[Process]:
+    """Run a program. If it still runs when the block ends, kill it with its process group. Raises ``OSError``."""
+    started: list[Process] = []
+    start = asyncio.create_subprocess_exec(
+        *command, stdin=stdin, stdout=stdout, stderr=stderr, env=child_environment(environment), start_new_session=True
+    )
+    try:
+        await complete_start(start, started.append)
+        yield started[0]
+    finally:
+        if started and started[0].returncode is None:
+            # it may have ended already, before asyncio noticed
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(started[0].pid, signal.SIGKILL)
+            # asyncio reports the end only after the pipes were read
+            await started[0].communicate()

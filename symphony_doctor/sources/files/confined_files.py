@@ -10,24 +10,20 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from symphony_doctor.model.evidence import Evidence
-from symphony_doctor.model.jetstream import Disk
-from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files import reading as files
-from symphony_doctor.sources.files.file_system import LOCAL, AccountStreams, Kind, LocalFileSystem, OpenLog, read_each
-from symphony_doctor.sources.files.links import Entry, local_entry, trusted_target
-
-T = TypeVar("T")
+from symphony_doctor.sources.files.file_system import LOCAL, LocalFiles, OpenLog
+from symphony_doctor.sources.files.links import local_entry, trusted_target
 
 _DESCRIPTORS: Final = "/proc/self/fd"
 
 
-class ConfinedFiles:
+class ConfinedFiles(LocalFiles):
     """The files of ``directory`` on this machine.
 
     A path out of it is what a setting names, such as a store on another disk: that is read, and once it was listed the
@@ -73,16 +69,6 @@ class ConfinedFiles:
         finally:
             os.close(directory)
 
-    def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
-        """Read the ``meta.inf`` in each directory of a folder."""
-        return read_each(self, folder, limit)
-
-    def read_ahead(self, store: Path) -> None:
-        """Do nothing: see ``ahead``."""
-
-    def give_way(self) -> None:
-        """Do nothing: see ``turns``."""
-
     @contextmanager
     def opened(self, folder: Path) -> Iterator[int]:
         """Give the descriptor of a directory. Raises as ``os.open``, and where a link leads out."""
@@ -106,43 +92,12 @@ class ConfinedFiles:
         except (OSError, ValueError) as error:
             return files.read_failure(error, where, "a directory")
 
-    def kind(self, path: Path | str) -> Kind | None:
-        """Tell what is at a path, links followed: it tells nothing of what is in there."""
-        return LOCAL.kind(path)
-
-    def exists(self, path: Path | str) -> bool:
-        """Tell whether there is anything at a path, be it a link to nothing."""
-        return LOCAL.exists(path)
-
-    def resolve(self, path: Path) -> Path:
-        """Return the path without links."""
-        return LOCAL.resolve(path)
-
-    def written_at(self, path: Path) -> float | None:
-        """Return when a file was last written, in Unix seconds."""
-        return LOCAL.written_at(path)
-
-    def entry(self, path: Path) -> Entry | None:
-        """Return the type, mode and owner at a path."""
-        return LOCAL.entry(path)
-
-    def disk(self, path: Path) -> Disk | None:
-        """Return the file system that a directory is on."""
-        return LOCAL.disk(path)
-
-    def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
-        """Do nothing: they are here."""
-
     def open_log(self, path: Path) -> OpenLog:
         """Open a log. Raises ``OSError`` or ``ValueError`` as ``os.open``."""
         with self._opened(path) as (same, _, mode):
             if not stat.S_ISREG(mode):
                 raise OSError(errno.EINVAL, "not a regular file", str(path))
             return LOCAL.open_log(Path(same))
-
-    async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Read in a thread: a file system that does not answer is left behind."""
-        return await LOCAL.settle(work, deadline)
 
     def _home(self, path: Path | str) -> str | None:
         """Return the directory that a path is in as it is written, itself without links; ``None`` for none known."""
@@ -186,7 +141,7 @@ class ConfinedFiles:
             os.close(handle)
 
 
-def local_files(directory: Path) -> LocalFileSystem:
+def local_files(directory: Path) -> LocalFiles:
     """Return the files of this machine as this user reads those of a node's directory."""
     return ConfinedFiles(directory) if os.geteuid() == 0 else LOCAL
 

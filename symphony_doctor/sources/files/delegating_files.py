@@ -15,7 +15,7 @@ from symphony_doctor.sources.files.links import Entry
 T = TypeVar("T")
 
 
-class DelegatingFiles:
+class DelegatingFiles(FileSystem):
     """Asks ``files`` for everything; what derives from it says what is different."""
 
     def __init__(self, files: FileSystem) -> None:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import os
 import stat
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
+from functools import partial
+from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, Final, Literal, Protocol, TypeAlias, TypeVar
 
@@ -45,41 +48,36 @@ class UnreachedError(Exception):
         self.missing = missing
 
 
-class OpenLog(Protocol):
-    """A log that is open: ``size`` in bytes, times in Unix seconds, ``identity`` the same under two names."""
+class OpenLog(Struct, frozen=True):
+    """A log that is open. Times are Unix seconds. Its functions raise ``OSError``."""
 
-    @property
-    def is_regular(self) -> bool:
-        """Tell whether it is a file, and not a FIFO or a device."""
+    is_regular: bool
+    """it is a file, and not a FIFO or a device"""
+    size: int
+    """bytes at the time of opening"""
+    written_at: float
+    identity: tuple[int, int]
+    """the same for one file under two names"""
+    read: Callable[[int, int], bytes]
+    """returns at most a number of bytes from an offset on; fewer at the end"""
+    stream: Callable[[], BinaryIO]
+    """returns all that can be read; of a packed log that is the whole"""
+    close: Callable[[], None]
+    offset: int = 0
+    """the first byte that can be read: of a log on another host, only the end is fetched"""
+    changed_at: float | None = None
+    """when this file was last changed or made, which no copy takes over"""
 
-    @property
-    def size(self) -> int:
-        """Return the size at the time of opening, in bytes."""
 
-    @property
-    def offset(self) -> int:
-        """Return the first byte that can be read: of a log on another host, only the end is fetched."""
+def log_in_memory(end: bytes, size: int, inode: int, written_at: float = 0.0, *, is_regular: bool = True) -> OpenLog:
+    """Return a log of ``size`` bytes, of which only the ``end`` can be read."""
+    offset = size - len(end)
 
-    @property
-    def written_at(self) -> float:
-        """Return when it was last written, in Unix seconds."""
+    def read(count: int, at: int) -> bytes:
+        # the first bytes are asked for in any case: they tell whether a file is packed
+        return end[max(0, at - offset) : max(0, at - offset + count)]
 
-    @property
-    def changed_at(self) -> float | None:
-        """Return when this file was last changed or made, which no copy takes over; ``None`` where it is not known."""
-
-    @property
-    def identity(self) -> tuple[int, int]:
-        """Return what is the same for one file under two names."""
-
-    def read(self, count: int, at: int) -> bytes:
-        """Return at most ``count`` bytes from an offset on; fewer at the end. Raises ``OSError``."""
-
-    def stream(self) -> BinaryIO:
-        """Return the whole of it, from its beginning. Raises ``OSError``."""
-
-    def close(self) -> None:
-        """Let go of it."""
+    return OpenLog(is_regular, size, written_at, (0, inode), read, partial(BytesIO, end), lambda: None, offset)
 
 
 class LogFiles(Protocol):
@@ -92,50 +90,78 @@ class LogFiles(Protocol):
         """Open a log. Raises ``OSError`` or ``ValueError`` as ``os.open``."""
 
 
-class FileSystem(LogFiles, Protocol):
+class FileSystem(ABC):
     """Where the files of a node are. Nothing is written; only ``open_log`` and ``settle`` raise."""
 
+    @abstractmethod
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file of at most ``limit`` bytes."""
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
         """Read many files below a folder, in this order; their names are such that no device bears."""
+        return (self.read_file(f"{folder}/{name}", limit) for name in names)
 
     def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
         """Read the ``meta.inf`` in each directory of a folder, in the order of their names."""
+        names = self.list_directory(folder, MOST_ENTRIES)
+        if isinstance(names, Missing):
+            return names
+        every = names.value
 
-    def read_ahead(self, store: Path) -> None:
+        def read() -> Iterator[tuple[str, bytes | Missing]]:
+            metas = self.read_files(folder, [f"{name}/meta.inf" for name in every], limit)
+            return zip(every, (meta.value if isinstance(meta, Seen) else meta for meta in metas), strict=True)
+
+        return Seen(AccountStreams(b"", read), folder)
+
+    def read_ahead(self, store: Path) -> None:  # noqa: B027 - optional
         """Say that the streams of every account in a store are read next, in the order of the accounts' names."""
 
-    def give_way(self) -> None:
+    def give_way(self) -> None:  # noqa: B027 - optional
         """Let other readers of the same machine get on, where there are any: said between two files of many."""
 
+    @abstractmethod
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
         """Return the sorted names in a directory, refusing one with more than ``limit`` entries."""
 
+    @abstractmethod
     def kind(self, path: Path | str) -> Kind | None:
         """Tell what is at a path, links followed; ``None`` where nothing is to be seen."""
 
+    @abstractmethod
     def exists(self, path: Path | str) -> bool:
         """Tell whether there is anything at a path, be it a link to nothing."""
 
+    @abstractmethod
     def resolve(self, path: Path) -> Path:
         """Return the path without links, as far as it exists."""
 
+    @abstractmethod
     def written_at(self, path: Path) -> float | None:
         """Return when a file that was read was last written, in Unix seconds; ``None`` where it cannot be told."""
 
+    @abstractmethod
     def entry(self, path: Path) -> Entry | None:
         """Return the type, mode and owner at a path, without following a link; ``None`` if they are unknown."""
 
+    @abstractmethod
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on, ``None`` where it cannot be told."""
+
+    def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:  # noqa: B027 - optional
+        """Say which logs are opened next, as in ``LogFiles``."""
+
+    @abstractmethod
+    def open_log(self, path: Path) -> OpenLog:
+        """Open a log. Raises ``OSError`` or ``ValueError`` as ``os.open``."""
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
         """Do what reads these files, also beside other work of that kind.
 
         Raises ``TimeoutError``, or ``UnreachedError`` where they cannot be reached.
         """
+        # a file system that does not answer is left behind
+        return await run_in_thread(work, deadline)
 
 
 def shared_directory(kind: str, source: str, mounted_at: str, path: str) -> str:
@@ -186,84 +212,19 @@ def _local_inode(path: Path, device: str) -> str:
     return inode_of(found.st_ino, found.st_ctime_ns, device)
 
 
-def read_each(files: FileSystem, folder: str, limit: int) -> Evidence[AccountStreams]:
-    """Do what ``read_streams`` does with the other questions: what there is, and then each."""
-    names = files.list_directory(folder, MOST_ENTRIES)
-    if isinstance(names, Missing):
-        return names
-    every = names.value
-
-    def read() -> Iterator[tuple[str, bytes | Missing]]:
-        metas = files.read_files(folder, [f"{name}/meta.inf" for name in every], limit)
-        return ((name, meta.value if isinstance(meta, Seen) else meta) for name, meta in zip(every, metas, strict=True))
-
-    return Seen(AccountStreams(b"", read), folder)
-
-
-class LocalFileSystem(FileSystem, Protocol):
-    """Files of this machine."""
-
-    def opened(self, folder: Path) -> AbstractContextManager[int]:
-        """Give the descriptor of a directory that may be read. Raises ``OSError`` or ``ValueError`` as ``os.open``."""
-
-
-class _LocalLog(Struct, frozen=True):
-    handle: int
-    status: os.stat_result
-
-    @property
-    def is_regular(self) -> bool:
-        return stat.S_ISREG(self.status.st_mode)
-
-    @property
-    def size(self) -> int:
-        return self.status.st_size
-
-    @property
-    def offset(self) -> int:
-        return 0
-
-    @property
-    def written_at(self) -> float:
-        return self.status.st_mtime
-
-    @property
-    def changed_at(self) -> float | None:
-        return self.status.st_ctime
-
-    @property
-    def identity(self) -> tuple[int, int]:
-        return self.status.st_dev, self.status.st_ino
-
-    def read(self, count: int, at: int) -> bytes:
-        return os.pread(self.handle, count, at)
-
-    def stream(self) -> BinaryIO:
-        packed = os.fdopen(os.dup(self.handle), "rb")
-        packed.seek(0)
-        return packed
-
-    def close(self) -> None:
-        os.close(self.handle)
-
-
-class LocalFiles:
+class LocalFiles(FileSystem):
     """The files of this machine."""
 
-    read_file = staticmethod(files.read_file)
     read_files = staticmethod(files.read_files)
-    list_directory = staticmethod(files.list_directory)
     exists = staticmethod(os.path.lexists)
 
-    def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
-        """Read the ``meta.inf`` in each directory of a folder."""
-        return read_each(self, folder, limit)
+    def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
+        """Read a regular file of at most ``limit`` bytes."""
+        return files.read_file(path, limit)
 
-    def read_ahead(self, store: Path) -> None:
-        """Do nothing: see ``ahead``."""
-
-    def give_way(self) -> None:
-        """Do nothing: see ``turns``."""
+    def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
+        """Return the sorted names in a directory."""
+        return files.list_directory(path, limit)
 
     @contextmanager
     def opened(self, folder: Path) -> Iterator[int]:
@@ -312,21 +273,30 @@ class LocalFiles:
         share, mount, device = _local_mount(path)
         return Disk(size, free, share, found.f_files, found.f_favail, mount, device, _local_inode(path, device))
 
-    def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
-        """Do nothing: they are here."""
-
     def open_log(self, path: Path) -> OpenLog:
         """Open a log without waiting for its other end."""
         handle = files.open_for_reading(path)
         try:
-            return _LocalLog(handle, os.fstat(handle))
+            status = os.fstat(handle)
         except OSError:
             os.close(handle)
             raise
 
-    async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Read in a thread: a file system that does not answer is left behind."""
-        return await run_in_thread(work, deadline)
+        def stream() -> BinaryIO:
+            whole = os.fdopen(os.dup(handle), "rb")
+            whole.seek(0)
+            return whole
+
+        return OpenLog(
+            is_regular=stat.S_ISREG(status.st_mode),
+            size=status.st_size,
+            written_at=status.st_mtime,
+            identity=(status.st_dev, status.st_ino),
+            read=partial(os.pread, handle),
+            stream=stream,
+            close=partial(os.close, handle),
+            changed_at=status.st_ctime,
+        )
 
 
-LOCAL: Final[LocalFileSystem] = LocalFiles()
+LOCAL: Final = LocalFiles()

@@ -21,7 +21,7 @@ from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files import read_ahead_program
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
-from symphony_doctor.sources.files.file_system import MOST_ENTRIES, AccountStreams, LocalFileSystem
+from symphony_doctor.sources.files.file_system import MOST_ENTRIES, AccountStreams, LocalFiles
 
 T = TypeVar("T")
 
@@ -32,7 +32,7 @@ _MANY: Final = 300
 class FilesAhead(DelegatingFiles):
     """Files of a node on this machine."""
 
-    def __init__(self, files: LocalFileSystem, position: int = 0) -> None:
+    def __init__(self, files: LocalFiles, position: int = 0) -> None:
         """Take the files, and how many other nodes of this machine are asked for before this one."""
         super().__init__(files)
         # who asks has more to do than who reads ahead, and needs the first node first

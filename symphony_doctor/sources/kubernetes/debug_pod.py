@@ -13,6 +13,7 @@ from typing import Final
 from symphony_doctor.formats.services.kubernetes_objects import PodObject
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.kubernetes import READABLE_VOLUMES, Pod
+from symphony_doctor.polling import poll
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod
 from symphony_doctor.sources.remote.container_host import ContainerHost, pod_host
@@ -75,7 +76,7 @@ class DebugPod:
         self._creation = asyncio.create_task(creating)
         if isinstance(refusal := await asyncio.shield(self._creation), Missing):
             return refusal if refusal.reason is Reason.KUBERNETES_PERMISSION else self._failure(refusal.detail)
-        while True:
+        async for _ in poll(deadline.remaining, _POLL_SECONDS):
             own = await run_in_thread(lambda: get_pod(self._own, self._kubectl), deadline)
             if own is not None:
                 state = own.described(own.spec.containers[0])
@@ -86,7 +87,7 @@ class DebugPod:
                     return self._failure(
                         f"{why}. Use --debug-pods IMAGE with an image that has a shell, such as busybox"
                     )
-            await asyncio.sleep(_POLL_SECONDS)
+        raise TimeoutError
 
     async def _run(self, *arguments: str) -> bytes | Missing:
         return await asyncio.to_thread(self._kubectl.run, *arguments, "--namespace", self._host.namespace)

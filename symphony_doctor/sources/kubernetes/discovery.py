@@ -60,21 +60,18 @@ class Kubectl(Struct, frozen=True):
 
     def get(self, resource: str, kind: type[T], *options: str) -> tuple[T, ...] | Missing:
         """Return the objects of a resource, or why they are not known."""
-        output = self.run("get", resource, "--output=json", *options)
-        if isinstance(output, Missing):
-            return output
-        try:
-            return parse_list(output, kind)
-        except ValueError as error:
-            return Missing.of(Reason.INVALID, detail=f"unexpected response of kubectl get {resource}: {error}")
+        return self._get(partial(parse_list, kind=kind), resource, "--output=json", *options)
 
     def get_one(self, resource: str, name: str, kind: type[T], namespace: str) -> T | Missing:
         """Return one object, or why it is not known."""
-        output = self.run("get", resource, name, "--output=json", "--namespace", namespace)
+        return self._get(partial(parse_object, kind=kind), resource, name, "--output=json", "--namespace", namespace)
+
+    def _get(self, parse: Callable[[bytes], T], resource: str, *arguments: str) -> T | Missing:
+        output = self.run("get", resource, *arguments)
         if isinstance(output, Missing):
             return output
         try:
-            return parse_object(output, kind)
+            return parse(output)
         except ValueError as error:
             return Missing.of(Reason.INVALID, detail=f"unexpected response of kubectl get {resource}: {error}")
 

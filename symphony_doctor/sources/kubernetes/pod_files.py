@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
@@ -13,7 +13,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
-from symphony_doctor.sources.files.file_system import AccountStreams, Kind, OpenLog, UnreachedError, read_each
+from symphony_doctor.sources.files.file_system import FileSystem, Kind, OpenLog, UnreachedError
 from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.files.reading import too_large
 from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod, mounted_contents
@@ -67,7 +67,7 @@ def contents_without_exec(host: ContainerHost, kubectl: Kubectl, *, has_shell: b
     return dict(mounted_contents(pod, container, kubectl))
 
 
-class MountedFiles:
+class MountedFiles(FileSystem):
     """Some files in memory. Everything else may exist, and is unknown for the reason ``missing``."""
 
     def __init__(self, contents: Mapping[str, bytes], missing: Missing) -> None:
@@ -80,20 +80,6 @@ class MountedFiles:
         if content is None:
             return self.missing
         return Seen(content, str(path)) if len(content) <= limit else too_large(len(content), limit, str(path))
-
-    def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
-        """Read many files below a folder."""
-        return (self.read_file(f"{folder}/{name}", limit) for name in names)
-
-    def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
-        """Return that the streams are unknown."""
-        return read_each(self, folder, limit)
-
-    def read_ahead(self, store: Path) -> None:
-        """Do nothing: all is in memory."""
-
-    def give_way(self) -> None:
-        """Do nothing: all is in memory."""
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:  # noqa: ARG002 - as all file systems
         """Return that the names are unknown: other volumes may be mounted there."""
@@ -125,13 +111,6 @@ class MountedFiles:
         """Return ``None``: it is unknown."""
         return None
 
-    def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
-        """Do nothing: there are no logs."""
-
     def open_log(self, path: Path) -> OpenLog:
         """Raise ``OSError``: there are no logs."""
         raise OSError(errno.EHOSTUNREACH, "the container is not running", str(path))
-
-    async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Do what reads these files."""
-        return await run_in_thread(work, deadline)

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import re
 import shutil
-import signal
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,8 +16,7 @@ from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.texts import with_texts
-from symphony_doctor.sources.child_environment import child_environment
-from symphony_doctor.sources.child_start import complete_start
+from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.deadline import Deadline, format_address
 from symphony_doctor.sources.discovery.container import Container, address_map_of
 from symphony_doctor.sources.files.file_system import UnreachedError
@@ -158,17 +155,8 @@ async def forward_ports(
     """Forward ports of a pod until the stack ends; return each as (port in the pod, host here, port here)."""
     program = shutil.which("kubectl", path=environment.get("PATH")) or "kubectl"
     wanted = (f":{port}" for port in ports)
-    process = await _started(
-        stack,
-        environment,
-        program,
-        "port-forward",
-        "-n",
-        host.namespace,
-        f"--address={_LOOPBACK}",
-        f"pod/{host.host}",
-        *wanted,
-    )
+    command = (program, "port-forward", "-n", host.namespace, f"--address={_LOOPBACK}", f"pod/{host.host}", *wanted)
+    process = await stack.enter_async_context(child_process(command, environment, stderr=asyncio.subprocess.PIPE))
     found: list[tuple[int, str, int]] = []
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(deadline.remaining):
@@ -183,31 +171,3 @@ async def forward_ports(
             why = f"kubectl port-forward failed: {harmless_line(errors)}"
             return missing_permission(host.url, errors) or Missing.of(Reason.NO_CONNECTION, host.url, why)
     return Missing.of(Reason.TIMED_OUT, host.url, "during kubectl port-forward")
-
-
-async def _started(
-    stack: contextlib.AsyncExitStack, environment: Mapping[str, str], *command: str
-) -> asyncio.subprocess.Process:
-    """Start a process that ends with the stack."""
-    started: list[asyncio.subprocess.Process] = []
-
-    async def end() -> None:
-        for process in started:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            await process.wait()
-
-    stack.push_async_callback(end)
-    keep: Callable[[asyncio.subprocess.Process], None] = started.append
-    await complete_start(
-        asyncio.create_subprocess_exec(
-            *command,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-            env=child_environment(environment),
-            start_new_session=True,
-        ),
-        keep,
-    )
-    return started[0]

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 import shutil
-import signal
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
@@ -14,8 +11,7 @@ from pathlib import Path
 from symphony_doctor.formats.logs import journal
 from symphony_doctor.model.evidence import Evidence, Missing, Reason
 from symphony_doctor.model.log import Log
-from symphony_doctor.sources.child_environment import child_environment
-from symphony_doctor.sources.child_start import complete_start
+from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import UnreachedError
 from symphony_doctor.sources.logs.files import Mask, read
@@ -65,22 +61,13 @@ async def collect_journal(
 async def _local(unit: str, selection: journal.Selection, environment: Mapping[str, str], seconds: float) -> bytes:
     """Return what journalctl prints within some seconds. Raises ``TimeoutError`` if it has printed nothing by then."""
     program = shutil.which("journalctl", path=environment.get("PATH"))
-    started: list[asyncio.subprocess.Process] = []
     output = bytearray()
     if program is None:
         return b""
+    command = (program, *([f"--unit={unit}"] if unit else []), *selection.options)
     try:
-        starting = asyncio.create_subprocess_exec(
-            *(program, *([f"--unit={unit}"] if unit else []), *selection.options),
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.DEVNULL,
-            env=child_environment(environment),
-            start_new_session=True,
-        )
-        await complete_start(starting, started.append)
-        pipe = started[0].stdout
-        async with asyncio.timeout(seconds):
+        async with child_process(command, environment) as process, asyncio.timeout(seconds):
+            pipe = process.stdout
             while pipe is not None and (block := await pipe.read(selection.most_bytes - len(output))):
                 output += block
     except TimeoutError:
@@ -88,9 +75,4 @@ async def _local(unit: str, selection: journal.Selection, environment: Mapping[s
             raise
     except OSError:
         return b""
-    finally:
-        for each in started:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(each.pid, signal.SIGKILL)
-            await each.communicate()
     return bytes(output)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from symphony_doctor.sources.files.file_system import OpenLog
+from symphony_doctor.sources.files.file_system import OpenLog, log_in_memory
 
 
 class Outputs(Struct, frozen=True):
@@ -21,10 +21,7 @@ class Outputs(Struct, frozen=True):
 
     def open_log(self, path: Path) -> OpenLog:
         """Open one of them."""
-        from symphony_doctor.sources.remote.files import RemoteLog  # noqa: PLC0415 - most runs open none
-        from symphony_doctor.sources.remote.script import LogEnd, Status  # noqa: PLC0415
-
         content = self.contents.get(path)
         if content is None:
             raise OSError(errno.ENOENT, "no such output", str(path))
-        return RemoteLog(LogEnd(Status("f"), list(self.contents).index(path) + 1, len(content), 0.0, content))
+        return log_in_memory(content, len(content), list(self.contents).index(path) + 1)

@@ -8,29 +8,31 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import io
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
-
-from msgspec import Struct
+from typing import Final, TypeVar
 
 from symphony_doctor.formats.logs.journal import RECENT, Selection
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
-from symphony_doctor.sources.files.file_system import AccountStreams, Kind, OpenLog, UnreachedError, read_each
+from symphony_doctor.sources.files.file_system import (
+    FileSystem,
+    Kind,
+    OpenLog,
+    UnreachedError,
+    log_in_memory,
+)
 from symphony_doctor.sources.files.links import Entry, trusted_target
 from symphony_doctor.sources.files.reading import link_error, too_large
 from symphony_doctor.sources.remote.script import (
     FILE_LIMIT,
     AnswerError,
     HostFacts,
-    LogEnd,
     Query,
     ServerProcess,
     Status,
@@ -39,56 +41,6 @@ from symphony_doctor.sources.remote.script import (
     round_of,
 )
 from symphony_doctor.sources.remote.session import Answering, RemoteSession
-
-
-class RemoteLog(Struct, frozen=True):
-    """What was fetched of it, read as a file of this machine is."""
-
-    found: LogEnd
-
-    @property
-    def is_regular(self) -> bool:
-        """Tell whether it is a file, and not a FIFO or a device."""
-        return self.found.status.kind == "f"
-
-    @property
-    def size(self) -> int:
-        """Return the size that it had there, in bytes."""
-        return self.found.size
-
-    @property
-    def offset(self) -> int:
-        """Return where the fetched end begins."""
-        return self.size - len(self.found.content)
-
-    @property
-    def written_at(self) -> float:
-        """Return when it was last written, in Unix seconds."""
-        return self.found.written_at
-
-    @property
-    def changed_at(self) -> float | None:
-        """Return ``None``: it is not fetched."""
-        return None
-
-    @property
-    def identity(self) -> tuple[int, int]:
-        """Return what is the same for one file under two names."""
-        return 0, self.found.inode
-
-    def read(self, count: int, at: int) -> bytes:
-        """Return at most ``count`` bytes from an offset of the file on."""
-        start = at - self.offset
-        # what a gzipped file begins with is asked of files of which only the end is here, too
-        return self.found.content[max(0, start) : max(0, start + count)]
-
-    def stream(self) -> BinaryIO:
-        """Return what is here of it; of a packed one that is all."""
-        return io.BytesIO(self.found.content)
-
-    def close(self) -> None:
-        """Do nothing: it is in memory."""
-
 
 T = TypeVar("T")
 
@@ -116,7 +68,7 @@ class _NotHereYetError(Exception):
     """What is read now has to be fetched first."""
 
 
-class RemoteFiles:
+class RemoteFiles(FileSystem):
     """Cache of the files below a node's ``directory`` on a host, and of others that its configuration names."""
 
     def __init__(self, session: Answering, directory: Path, where: str, *, by_root: bool = False) -> None:
@@ -155,26 +107,12 @@ class RemoteFiles:
         if status.kind != "f" or not status.readable:
             return self._failure(status, where, "a file")
         content = self.facts.contents.get(key)
-        size = len(content) if content is not None else self._size(key)
+        size = len(content) if content is not None else self._fact("S", key, self.facts.sizes)
         if size is not None and (size > limit or size > FILE_LIMIT):
             return too_large(size, min(limit, FILE_LIMIT), where)
         if content is None:
             return Missing.of(Reason.UNREADABLE, where, "tar on the remote host did not send it")
         return Seen(content, where)
-
-    def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
-        """Read many files below a folder."""
-        return (self.read_file(f"{os.fspath(folder)}/{name}", limit) for name in names)
-
-    def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
-        """Read the ``meta.inf`` in each directory of a folder."""
-        return read_each(self, folder, limit)
-
-    def read_ahead(self, store: Path) -> None:
-        """Do nothing: what is read next is fetched all at once anyway."""
-
-    def give_way(self) -> None:
-        """Do nothing: what was fetched is in memory."""
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
         """Return the sorted names in a directory, refusing one with more than ``limit`` entries."""
@@ -208,8 +146,7 @@ class RemoteFiles:
 
     def resolve(self, path: Path) -> Path:
         """Return the path without links, as far as it exists."""
-        key = self._key(path)
-        found = self._real(key) if key is not None else None
+        found = self._real(self._key(path))
         return Path(found) if found else path
 
     def written_at(self, path: Path) -> float | None:
@@ -218,21 +155,11 @@ class RemoteFiles:
 
     def entry(self, path: Path) -> Entry | None:
         """Return the type, mode and owner at a path."""
-        key = self._key(path)
-        if key is None or "\n" in key:
-            return None
-        if key not in self.facts.entries:
-            self._want(Query("O", key))
-        return self.facts.entries.get(key)
+        return self._fact("O", self._key(path), self.facts.entries)
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on, as df there says."""
-        key = self._key(path)
-        if key is None or "\n" in key:
-            return None
-        if key not in self.facts.disks:
-            self._want(Query("D", key))
-        return self.facts.disks.get(key)
+        return self._fact("D", self._key(path), self.facts.disks)
 
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
         """Fetch the ends of these logs, the newest first, of all of them no more than ``budget`` bytes."""
@@ -255,7 +182,8 @@ class RemoteFiles:
             raise PermissionError(errno.EACCES, "permission denied", str(path))
         if found.size and not found.content:
             raise OSError(errno.EFBIG, "too large", str(path))
-        return RemoteLog(found)
+        is_regular = found.status.kind == "f"
+        return log_in_memory(found.content, found.size, found.inode, found.written_at, is_regular=is_regular)
 
     def processes(self) -> tuple[ServerProcess, ...]:
         """Return the processes of the host that may be servers."""
@@ -390,10 +318,16 @@ class RemoteFiles:
         found = self._real(f"{head}/.." if dots else text)
         return None if found is None else os.path.normpath(f"{found}/{rest}" if dots else found)
 
-    def _real(self, key: str) -> str | None:
-        if key not in self.facts.real and "\n" not in key:
-            self._want(Query("C", key))
-        return self.facts.real.get(key)
+    def _fact(self, verb: str, key: str | None, known: Mapping[str, T]) -> T | None:
+        """Return the answer to a query about a path. If it is not ``known`` yet, the next round asks for it."""
+        if key is None or "\n" in key:
+            return None
+        if key not in known:
+            self._want(Query(verb, key))
+        return known.get(key)
+
+    def _real(self, key: str | None) -> str | None:
+        return self._fact("C", key, self.facts.real)
 
     def _status(self, verb: str, key: str) -> Status | None:
         if "\n" in key:
@@ -407,11 +341,6 @@ class RemoteFiles:
     def _status_of(self, path: Path | str) -> Status | None:
         key = self._key(path)
         return self._status("P", key) if key is not None else None
-
-    def _size(self, key: str) -> int | None:
-        if key not in self.facts.sizes:
-            self._want(Query("S", key))
-        return self.facts.sizes.get(key)
 
     def _note_links(self, directory: str, names: Iterable[str]) -> None:
         """Note which links in a directory that was listed lead out of it and of the node's."""

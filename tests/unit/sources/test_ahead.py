@@ -14,7 +14,7 @@ from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import StreamDirectory
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.confined_files import ConfinedFiles
-from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LocalFileSystem
+from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LocalFiles
 from symphony_doctor.sources.files.read_ahead import FilesAhead
 from symphony_doctor.sources.node.store import StoreDirectory
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
@@ -77,7 +77,7 @@ def descriptors() -> int:
 @pytest.mark.parametrize("local", ["plain", "confined"])
 @pytest.mark.parametrize("again", [False, True], ids=["once", "twice"])
 def test_the_same_is_found_with_it_and_without(node: Path, local: str, again: bool) -> None:  # noqa: FBT001
-    files: LocalFileSystem = LOCAL if local == "plain" else ConfinedFiles(node)
+    files: LocalFiles = LOCAL if local == "plain" else ConfinedFiles(node)
     opened = descriptors()
     ahead = FilesAhead(files)
     found = read(ahead, node / "jetstream", again=again)
