@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Final
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.restore_history import Recorder
@@ -56,7 +55,6 @@ _ATTEMPTS: Final = 3
 LOGIN_LASTS: Final = 7 * 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires."""
 
-_FIRST_WAIT: Final = 0.2
 _CREATED: Final = 1.0
 """Seconds within which a server has created a stream that is assigned to it."""
 
@@ -149,16 +147,11 @@ class Restore(Struct):
             self.recorder.write(restore_history.ACCOUNT, f"Push the JWT of account {name}", account=step.key)
             self.result.accounts.append(step.key)
 
-    @asynccontextmanager
-    async def _client(self, account: str) -> AsyncIterator[JetStream]:
-        async with self.clients.log_in(Access(account, SUBJECTS)) as login, self.clients.connect(login) as client:
-            yield replace(client, first_wait=_FIRST_WAIT)
-
     async def _prepare(self, follower: Follower) -> set[Key]:
         """Give an existing stream start sequences for its restored sources. Return these sources on failure."""
         stream, steps = follower.stream, {each.saved.key: each for each in follower.origins}
         try:
-            async with self._client(stream.account) as client:
+            async with self.clients.client(Access(stream.account, SUBJECTS)) as client:
                 config = (await client.stream(stream.name)).config
                 sources = config.get("sources") or ()
                 starts = {}
@@ -179,7 +172,7 @@ class Restore(Struct):
         account = steps[0].saved.account
         wanted = {each.saved.key: each for each in steps if each.action.changes}
         try:
-            async with self._client(account) as client:
+            async with self.clients.client(Access(account, SUBJECTS)) as client:
                 for step in steps:
                     if not step.action.changes:
                         await reopen(client, step.saved.name)
@@ -273,7 +266,9 @@ class Restore(Struct):
             self.result.copies.setdefault(step.saved.key, []).append(str(folder))
             return copy.last_seq
 
-        loader = Loader(client, self.backup, self.plan.version, lambda size: self.advance(size, 0), self._sourced)
+        loader = Loader(
+            client.for_new_streams(), self.backup, self.plan.version, lambda size: self.advance(size, 0), self._sourced
+        )
         try:
             async with self._large if step.saved.bytes > _LARGE else self._streams:
                 # the server checks the limits before the name, and would count the existing stream too

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from symphony_doctor.changes import services
-from symphony_doctor.changes.access import RepairAccess, endpoints_of
+from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY, Dialogue
 from symphony_doctor.changes.journal import default_directory, open_journal
 from symphony_doctor.changes.locks import Locks
@@ -24,7 +24,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model import timing
-from symphony_doctor.model.action import RepairFailed, RepairRefused
+from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, with_earlier
 from symphony_doctor.model.command import Operation
@@ -211,10 +211,7 @@ class Frame:
         if self.options.dry_run or not (keys := self.keys).left(self.cluster):
             return False
         async with self.locks.held():
-            try:
-                await keys.remove_left(self.cluster, endpoints_of(self.cluster, keys.repair_access))
-            except RepairRefused as error:
-                self.dialogue.warn(f"temporary signing keys of an interrupted repair were not removed: {error}")
+            await keys.remove_left(self.cluster)
         return True
 
 

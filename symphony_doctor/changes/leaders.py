@@ -7,29 +7,27 @@ never a condition: what cannot be moved is counted, and nothing is raised.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.changes.access import endpoints_of, log_in
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.leadership import META_SUBJECTS, move_leader
-from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.scaling import AT_ONCE, for_each
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.replica_sync import ReplicaSync
 
-_ELECTION: Final = 10.0
-"""Seconds within which a group has a new leader, even if the transfer fails (raft.go, maxElectionTimeout)."""
+_ELECTION: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
+"""Seconds within which a group has a new leader, even if the transfer fails."""
 
 _ACCOUNTS_AT_ONCE: Final = 8
 _SUBJECTS: Final = (
@@ -131,52 +129,37 @@ async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Le
     for lead in leads:
         by_account.setdefault(lead.account, []).append(lead)
     usable = {key: own for key, own in by_account.items() if keys.repair_access.can(key, cluster)}
-    mover, turns = _Mover(keys, cluster), asyncio.Semaphore(_ACCOUNTS_AT_ONCE)
+    turns = asyncio.Semaphore(_ACCOUNTS_AT_ONCE)
+    led = Counter(each.state.leader for each in cluster.streams if each.state is not None)
 
     async def of_account(own: Sequence[Lead]) -> int:
-        async with turns:
-            return await mover.move_all(own)
+        access = Access(own[0].account, _SUBJECTS if own[-1].stream else META_SUBJECTS)
+        with suppress(*FAILURES):
+            async with turns, clients.client(access) as client:
+                return await _move_all(client, own, led)
+        return 0
 
-    moved = sum(await asyncio.gather(*(of_account(each) for each in usable.values() if each[-1].stream)))
-    for own in (each for each in usable.values() if not each[-1].stream):
-        moved += await mover.move_all(own)
+    async with keys.clients(cluster) as clients:
+        moved = sum(await asyncio.gather(*(of_account(each) for each in usable.values() if each[-1].stream)))
+        moved += sum([await of_account(each) for each in usable.values() if not each[-1].stream])
     tried = sum(map(len, usable.values()))
     return Moved(moved, sum(map(len, by_account.values())) - tried, tried - moved)
 
 
-class _Mover:
-    """The moves in one cluster. It spreads the leaders evenly over the successors."""
+async def _move_all(client: JetStream, leads: Sequence[Lead], led: Counter[str]) -> int:
+    """Spread the leaders of one account evenly, by what each server has ``led``. Return how many have moved."""
+    moved: list[bool] = []
 
-    def __init__(self, keys: TemporaryKeys, cluster: Cluster) -> None:
-        self._keys, self._cluster = keys, cluster
-        self._led = Counter(each.state.leader for each in cluster.streams if each.state is not None)
+    async def move(lead: Lead) -> None:
+        # credentials without the permission get no response: do not wait for that once for each group
+        if any(moved) or len(moved) < AT_ONCE:
+            successor, has_moved = min(lead.successors, key=led.__getitem__), False
+            led[successor] += 1
+            with suppress(RequestFailed):
+                has_moved = await move_leader(
+                    client, lead.stream, lead.consumer, to=successor, away_from=lead.server, seconds=_ELECTION
+                )
+            moved.append(has_moved)
 
-    async def move_all(self, leads: Sequence[Lead]) -> int:
-        """Move the leaders of one account, and return how many have moved."""
-        keys, cluster, moved = self._keys, self._cluster, list[bool]()
-        access = Access(leads[0].account, _SUBJECTS if leads[-1].stream else META_SUBJECTS)
-        endpoints = endpoints_of(cluster, keys.repair_access)
-
-        async def move(lead: Lead) -> None:
-            # credentials without the permission get no response: do not wait for that once for each group
-            if any(moved) or len(moved) < AT_ONCE:
-                moved.append(await self._move(client, lead))
-
-        with suppress(*FAILURES):
-            async with AsyncExitStack() as stack:
-                if keys.repair_access.has_key(access.account, cluster):
-                    login = await log_in(access, keys.repair_access, cluster, time.time())
-                else:
-                    login = await stack.enter_async_context(keys.log_in(access, cluster, endpoints))
-                client = await stack.enter_async_context(connect(endpoints, login, keys.seconds))
-                await for_each(move, leads)
-        return sum(moved)
-
-    async def _move(self, account: JetStream, lead: Lead) -> bool:
-        successor = min(lead.successors, key=self._led.__getitem__)
-        self._led[successor] += 1
-        with suppress(RequestFailed):
-            return await move_leader(
-                account, lead.stream, lead.consumer, to=successor, away_from=lead.server, seconds=_ELECTION
-            )
-        return False
+    await for_each(move, leads)
+    return sum(moved)

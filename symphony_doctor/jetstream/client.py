@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.jetstream.connection import WINDOW, Connection, server_reason
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain, ignoring
@@ -93,7 +94,10 @@ class JetStream(Connection, frozen=True):
     before_change: Callable[[], None] = lambda: None
     """called before each change, which it can prevent by raising"""
     first_wait: float = 0.0
-    """a shorter first timeout for streams and consumers that are new: no server responds before their election"""
+
+    def for_new_streams(self) -> JetStream:
+        """Return a client that soon asks again for a stream or a consumer: none responds before its first election."""
+        return replace(self, first_wait=0.2)
 
     async def read(self, subject: str, kind: type[T], body: object = None, *, patience: float = PATIENCE) -> T:
         """Send a request that changes nothing, until it succeeds or ``patience`` seconds have passed."""

@@ -8,22 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from typing import cast
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.access import LIFETIME, RepairAccess, endpoints_of, log_in
+from symphony_doctor.changes.access import LIFETIME, RepairAccess
 from symphony_doctor.changes.frame import Change, Frame
 from symphony_doctor.changes.journal import Entry, StepRecord
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.scaling import AT_ONCE
 from symphony_doctor.model.action import (
     PROCEDURE,
@@ -157,11 +154,8 @@ def _left_out(planned: PlannedStep, agreed: frozenset[str], alike: Sequence[Verd
     return _FAILS if failed >= _ATTEMPTS and not _has_worked(alike) else ""
 
 
-def together(accesses: Iterable[Access | None]) -> Access | None:
+def together(every: Sequence[Access]) -> Access:
     """Merge the permissions of several steps of one account. For many streams, wildcards replace their names."""
-    every = [each for each in accesses if each is not None]
-    if not every:
-        return None
     subjects = tuple(dict.fromkeys(subject for each in every for subject in each.publish))
     if len(subjects) > _MOST_SUBJECTS:
         # a server accepts no login that is longer than a control line
@@ -292,7 +286,7 @@ class Executor(Struct, frozen=True):
             if client is not None and client.is_closed:
                 # requests sent before the connection closed may have taken effect
                 with suppress(RepairRefused, DoctorError):
-                    _, guard.ledger = await self._open_ledger(stack, [each.step for each in batch], cluster)
+                    guard.ledger = await self._open_ledger(stack, [each.step for each in batch], cluster)
             return await self._audited(results, guard)
 
     async def _open(
@@ -300,24 +294,20 @@ class Executor(Struct, frozen=True):
     ) -> tuple[JetStream | None, ScalingGuard | None]:
         """Log in for steps of one action and one account. Those that scale streams get a guard."""
         if not self.actions[steps[0].action].scales:
-            return await self._log_in(stack, together(each.access for each in steps), cluster), None
-        client, book = await self._open_ledger(stack, steps, cluster)
-        return client, ScalingGuard(book, steps[0]["account"], await ledger.read_full(book.account, book.servers))
+            accesses = [each.access for each in steps if each.access]
+            return await self._log_in(stack, together(accesses), cluster, LIFETIME) if accesses else None, None
+        book = await self._open_ledger(stack, steps, cluster)
+        return book.account, ScalingGuard(book, steps[0]["account"], await ledger.read_full(book.account, book.servers))
 
-    async def _open_ledger(
-        self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
-    ) -> tuple[JetStream | None, ledger.Ledger]:
-        access = together(Access(each["account"], ledger.subjects(each["stream"])) for each in steps)
+    async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster) -> ledger.Ledger:
+        access = together([Access(each["account"], ledger.subjects(each["stream"])) for each in steps])
         client = await self._log_in(stack, access, cluster, _SCALING_LASTS)
         servers, system = None, system_account(cluster)
         if system is not None and self.repair_access.has_key(system, cluster):
             user = await self._log_in(stack, Access(system, ledger.SYSTEM_SUBJECTS), cluster, _SCALING_LASTS)
             seconds = max(self.frame.request.seconds, _ALL_STREAMS)
-            servers = ledger.Servers(cast("JetStream", user), sum(node.is_up for node in cluster.nodes), seconds)
-        account = cast("JetStream", client)
-        return client, ledger.Ledger(
-            account, servers, allows_deletion=True, tell=self.frame.dialogue.warn, seconds=self.settle
-        )
+            servers = ledger.Servers(user, sum(node.is_up for node in cluster.nodes), seconds)
+        return ledger.Ledger(client, servers, allows_deletion=True, tell=self.frame.dialogue.warn, seconds=self.settle)
 
     async def _audited(self, results: Sequence[_Made | Outcome], guard: ScalingGuard) -> list[_Made | Outcome]:
         """Compare the streams of all steps that changed something, and roll back where that removes a difference."""
@@ -383,19 +373,10 @@ class Executor(Struct, frozen=True):
             )
         return None
 
-    async def _log_in(
-        self, stack: AsyncExitStack, access: Access | None, cluster: Cluster, lifetime: float = LIFETIME
-    ) -> JetStream | None:
-        if access is None:
-            return None
-        endpoints = endpoints_of(cluster, self.repair_access)
-        if self.repair_access.has_key(access.account, cluster) or not self.repair_access.can_make_key(
-            access.account, cluster
-        ):
-            login = await log_in(access, self.repair_access, cluster, time.time(), lifetime)
-        else:
-            login = await stack.enter_async_context(self.frame.keys.log_in(access, cluster, endpoints, lifetime))
-        return await stack.enter_async_context(connect(endpoints, login, self.frame.request.seconds))
+    async def _log_in(self, stack: AsyncExitStack, access: Access, cluster: Cluster, lifetime: float) -> JetStream:
+        keys = replace(self.frame.keys, repair_access=self.repair_access)
+        clients = await stack.enter_async_context(keys.clients(cluster, lifetime))
+        return await stack.enter_async_context(clients.client(access))
 
     def _action_io(self, client: JetStream | None, record: StepRecord, together: Sequence[str] = ()) -> StepIO:
         return StepIO(

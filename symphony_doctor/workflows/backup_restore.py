@@ -157,8 +157,8 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
                 situation = await _situation(backup, jwts, frame)
                 plan = _confirmed_part(plan, make_plan(situation, selection), dialogue)
                 future, progress = with_pushed(frame.cluster, plan.accounts), _Progress(plan, dialogue.warn)
-                endpoints, begun = endpoints_of(frame.cluster, frame.access), set(situation.history.begun)
-                async with _system(frame) as system, frame.keys.clients(future, endpoints, LOGIN_LASTS) as clients:
+                begun = set(situation.history.begun)
+                async with _system(frame) as system, frame.keys.clients(future, LOGIN_LASTS) as clients:
                     run = Restore(backup, plan, future, clients, system, recorder, progress.advance, begun)
                     result = await run.carry_out()
             dialogue.show(result_lines(plan, result))

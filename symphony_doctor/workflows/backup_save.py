@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 import sys
-import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from datetime import UTC, datetime
@@ -26,16 +25,15 @@ from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_li
 from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accounts, usable_space
 from symphony_doctor.backup.stream_copy import make_directory, write_file
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.access import RepairAccess, endpoints_of, log_in, missing_credentials
+from symphony_doctor.changes.access import RepairAccess, missing_credentials
 from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.frame import Declined, Frame
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.output import is_screen
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedIdentity
-from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.resolvers import SUBJECTS
-from symphony_doctor.model.action import Access, RepairRefused
+from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
@@ -208,14 +206,12 @@ async def _recorded(wanted: SaveRequest, prepared: _Prepared, frame: Frame, star
 async def _write(
     wanted: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, known: Secrets
 ) -> Backup:
-    cluster, plan, endpoints = prepared.cluster, prepared.plan, endpoints_of(prepared.cluster, prepared.access)
+    cluster, plan = prepared.cluster, prepared.plan
     folder = folders.OpenFolder(wanted.directory, prepared.interrupted, started_at)
     system = system_account(cluster) or ""
-    login = await log_in(Access(system, SUBJECTS), prepared.access, cluster, time.time(), _LASTS)
-    async with connect(endpoints, login, keys.seconds) as client:
-        accounts, missing = await save_accounts(client, cluster, prepared.access, folder.path)
     progress = Progress(len(plan.streams), sum(each.size for each in plan.streams))
-    async with keys.clients(cluster, endpoints, _LASTS) as clients, _shown(progress):
+    async with keys.clients(cluster, _LASTS) as clients, _shown(progress):
+        accounts, missing = await save_accounts(await clients.system(SUBJECTS), cluster, prepared.access, folder.path)
         saver = StreamSaver(plan, clients, folder, prepared.earlier, progress)
         await saver.run()
     warnings = list(plan.warnings)

@@ -102,7 +102,10 @@ async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _
                     saved = waiting.pop()
                     try:
                         messages = await _try(
-                            Loader(clients[account], backup, version, advance), saved, account, servers
+                            Loader(clients[account].for_new_streams(), backup, version, advance),
+                            saved,
+                            account,
+                            servers,
                         )
                     except FAILURES as error:
                         failed[saved.key] = str(error)

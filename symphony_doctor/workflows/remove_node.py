@@ -320,7 +320,8 @@ class NodeRemoval:
             self._book.update(f"remove the peer {removal.peer}")
             system = system_account(self._cluster) or ""
             step = meta.removal_step(removal.server, removal.peer, system, len(removal.remaining) + 1)
-            async with self._work(removal).system(step.access.publish if step.access else ()) as client:
+            async with self._work(removal).clients() as clients:
+                client = await clients.system(step.access.publish if step.access else ())
                 await self._until_removed(step, client)
         self._is_out = True
         self._advice += restore_advice(removal, str(self._frame.request.backups or "DIR"))

@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import endpoints_of, log_in
-from symphony_doctor.changes.temporary_keys import TemporaryKeys
+from symphony_doctor.changes.temporary_keys import AccountClients, TemporaryKeys
 from symphony_doctor.jetstream import evacuation, ledger, scaling
-from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, Servers
-from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, RepairFailed
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.scaling_mark import without_mark
 from symphony_doctor.remedies.scaling_guard import ScalingGuard
 from symphony_doctor.safety.ledger import Record, StreamCopy
@@ -35,8 +30,8 @@ _LASTS: Final = 24 * 3600.0
 _ALL_STREAMS: Final = 30.0
 """Seconds in which a server must list all streams of an account."""
 
-_SWEEP: Final = 170.0
-"""Seconds for which a replica can keep acknowledged messages: servers remove them every 120 to 150 s."""
+_SWEEP: Final = timing.INTEREST_SWEEP + ledger.SETTLE
+"""Seconds for which a replica can keep acknowledged messages."""
 
 _ACCOUNTS_AT_ONCE: Final = 8
 
@@ -52,19 +47,9 @@ class StreamWork(Struct, frozen=True):
     cluster: Cluster
     keys: TemporaryKeys
 
-    @property
-    def endpoints(self) -> list[Endpoint]:
-        """Return the client addresses of the remaining nodes."""
-        staying = tuple(each for each in self.cluster.nodes if each.name in self.removal.remaining)
-        return endpoints_of(replace(self.cluster, nodes=staying), self.keys.repair_access)
-
-    @asynccontextmanager
-    async def system(self, subjects: tuple[str, ...]) -> AsyncIterator[JetStream]:
-        """Connect to a remaining node as a user of the system account."""
-        access = Access(system_account(self.cluster) or "", subjects)
-        login = await log_in(access, self.keys.repair_access, self.cluster, time.time(), _LASTS)
-        async with connect(self.endpoints, login, self.keys.seconds) as client:
-            yield client
+    def clients(self) -> AccountClients:
+        """Return the means to log in at the remaining nodes."""
+        return self.keys.clients(self.cluster, _LASTS, self.removal.remaining)
 
     async def record(self) -> tuple[Record, ...]:
         """Record the streams of the accounts that change, and of those that need no temporary key."""
@@ -171,18 +156,12 @@ class StreamWork(Struct, frozen=True):
         if not accounts:
             return []
         turns, seconds = asyncio.Semaphore(_ACCOUNTS_AT_ONCE), max(self.keys.seconds, _ALL_STREAMS)
-        async with (
-            self.system((*ledger.SYSTEM_SUBJECTS, f"{evacuation.MOVE}.*.*")) as system,
-            self.keys.clients(self.cluster, self.endpoints, _LASTS) as clients,
-        ):
+        async with self.clients() as clients:
+            system = await clients.system((*ledger.SYSTEM_SUBJECTS, f"{evacuation.MOVE}.*.*"))
             servers = Servers(system, sum(node.is_up for node in self.cluster.nodes), seconds)
 
             async def one(key: str) -> T:
-                async with (
-                    turns,
-                    clients.log_in(Access(key, ledger.subjects("*"))) as login,
-                    clients.connect(login) as client,
-                ):
+                async with turns, clients.client(Access(key, ledger.subjects("*"))) as client:
                     return await work(Ledger(client, servers, allows_deletion=True, tell=self.keys.tell), accounts[key])
 
             return await _all((f"account {plans[0].account_name}", one(key)) for key, plans in accounts.items())

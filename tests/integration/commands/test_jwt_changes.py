@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from symphony_doctor.changes.access import endpoints_of
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.repair_access import repair_access_of
@@ -20,7 +20,6 @@ from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.login import connect
 from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
@@ -105,11 +104,8 @@ def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]
             Journal(lab.root / "journal", lambda _: ()),
         )
         journal.prepare()
-        keys, endpoints = (
-            TemporaryKeys(repair_access, journal, pytest.fail, 5),
-            endpoints_of(cluster, repair_access),
-        )
-        async with keys.log_in(Access(alice.key, ("a",)), cluster, endpoints) as user, connect(endpoints, user, 5):
+        keys = TemporaryKeys(replace(repair_access, makes_keys=True), journal, pytest.fail, 5)
+        async with keys.clients(cluster) as clients, clients.client(Access(alice.key, ("a",))):
             assert keys.left(cluster)
         assert not keys.left(cluster)
 
