@@ -60,7 +60,8 @@ from symphony_doctor.model.configuration import (
 )
 from symphony_doctor.model.container_files import keeps_name
 from symphony_doctor.model.content_policy import ContentPolicy, PolicyDirective, PolicyKeyword, PolicyScope
-from symphony_doctor.model.copies import Copies, Copy, Vote
+from symphony_doctor.model.copies import Copies, Vote
+from symphony_doctor.model.copy_comparison import Copy
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
 from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.finding import (

@@ -1,4 +1,4 @@
-"""Comparison of two copies of a stream by their numbers, in one sample or in two.
+"""The relation between two copies of a stream, by their numbers in one sample or in two.
 
 A copy is described by its first and last sequence, its number of messages and the time of its last message. Its gaps
 are the sequences in that range without a message, which the server reports as ``num_deleted``. A damaged copy is as
@@ -7,27 +7,41 @@ likely to lead as any other, so the leader has only one vote.
 While clients write, the numbers differ because the servers respond at different moments. But all replicas apply the
 same log, and the number of removed messages only grows with it. So a copy has lost messages if it has removed more than
 another copy without being further in the log.
+
+Callers differ in how they treat ``Relation.UNKNOWN``. A finding needs a proof, and a change counts a doubt as a risk.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from enum import Enum, auto
+from math import inf
 from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model import retention
 from symphony_doctor.model.jetstream import StreamConfig, StreamState
+from symphony_doctor.model.timing import CLOCK_TOLERANCE, REPLICATION
 
-CLOCKS: Final = 1.0
-"""Tolerance in seconds for the times of messages, because each leader uses its own clock."""
 
-_APPLIED: Final = 2.0
-"""Seconds within which every current replica has removed a message that one of them has removed."""
+class Relation(Enum):
+    """How a copy relates to the messages of another one. It has a direction: a copy that is ahead misses nothing."""
 
-_NANOSECONDS: Final = 1e9
-_DIGITS: Final = 19
+    SAME = auto()
+    """it has the messages of the other copy, except those that arrived since the earlier sample"""
+    BEHIND = auto()
+    """it has not reached the sequence of the earlier sample, but may catch up"""
+    LACKING = auto()
+    """it misses messages, and does not receive them"""
+    DIVERGED = auto()
+    """each copy ends with a message that the other one never had"""
+    UNKNOWN = auto()
+    """it seems to miss messages, but a delay or their expiry can explain that"""
 
-_LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
+
+LASTING: Final = frozenset((Relation.LACKING, Relation.DIVERGED))
+"""The relations that do not pass with time."""
 
 
 class Copy(Struct, frozen=True, gc=False):
@@ -74,11 +88,6 @@ class Copy(Struct, frozen=True, gc=False):
         return f"{counted} ({self.gaps} deleted)" if self.gaps else counted
 
 
-def is_other_history(shorter: Copy, longer: Copy) -> bool:
-    """Tell whether two copies have diverged: ``longer`` has a higher sequence, but ``shorter`` has a newer message."""
-    return longer.last > shorter.last and 0 < longer.last_at < shorter.last_at - CLOCKS
-
-
 def copy_of(node: str, state: StreamState, *, is_current: bool = False) -> Copy:
     """Return the copy that a server reports."""
     return Copy(
@@ -86,70 +95,86 @@ def copy_of(node: str, state: StreamState, *, is_current: bool = False) -> Copy:
     )
 
 
-class Comparison:
-    """The copies of one stream by node. With two samples, also the copies as they were ``seconds`` earlier.
+class Removals(Struct, frozen=True):
+    """The ways in which a stream removes messages. The defaults allow all of them, which proves the least."""
 
-    ``now`` is the time of the sample by the fastest clock of a server.
-    """
+    max_age: float = 0.0
+    """seconds; infinite if messages do not expire"""
+    has_ttl: bool = True
+    is_consumed: bool = True
+    """acknowledgements remove messages. Each replica does so when its consumers have received them"""
+    overwrites: bool = True
+    denies_delete: bool = False
+    history: int = 0
+    """the values of each key, in a bucket in which a message replaces only those of its own key"""
 
-    def __init__(
-        self,
-        config: StreamConfig,
-        copies: Mapping[str, Copy],
-        before: Mapping[str, Copy],
-        *,
-        now: float,
-        seconds: float = 0.0,
-        is_quiet: bool = False,
-    ) -> None:
-        self.copies, self._before, self._seconds, self._is_quiet = copies, before, seconds, is_quiet
-        settings = dict(config.settings)
-        self._now = now
-        self._max_age = _number(settings, "max_age") / _NANOSECONDS
-        self._has_max_age = settings.get("max_age", "0") != "0"
-        self._has_ttl = settings.get("allow_msg_ttl", "false") != "false"
-        self._is_consumed = settings.get("retention", "limits").strip('"') != "limits"
-        # only the Raft log removes messages, not expiry or acknowledgements
-        self._is_kept = not (self._has_max_age or self._has_ttl or self._is_consumed)
-        self._denies_delete = settings.get("deny_delete") == "true"
-        self._overwrites = settings.get("allow_rollup_hdrs") == "true" or any(
-            settings.get(name, "0") not in {"0", "-1"} for name in _LIMITS
+    @classmethod
+    def of(cls, config: StreamConfig) -> Removals:
+        """Read them from a configuration."""
+        has_ttl, rolls_up, denies_delete = (
+            retention.setting(config, key) == "true" for key in ("allow_msg_ttl", "allow_rollup_hdrs", "deny_delete")
         )
-        evicts = _number(settings, "max_bytes") and settings.get("discard", "").strip('"') != "new"
-        is_bucket = self._denies_delete and self._is_kept and not evicts
-        self._history = _number(settings, "max_msgs_per_subject") if is_bucket else 0
+        messages, size, per_subject = (retention.number(config, key) for key in retention.SIZE_LIMITS)
+        overwrites = bool(rolls_up or messages or size or per_subject)
+        history = per_subject if denies_delete and (not size or retention.refuses_when_full(config)) else 0
+        is_consumed = retention.removes_acknowledged(config)
+        return cls(retention.max_age(config), has_ttl, is_consumed, overwrites, denies_delete, history)
 
     @property
-    def is_consumed(self) -> bool:
-        """Tell whether acknowledgements remove messages. Each replica does so when its consumers have received them."""
-        return self._is_consumed
+    def has_max_age(self) -> bool:
+        """Tell whether the oldest messages expire, on each server by its own clock."""
+        return self.max_age < inf
 
-    def is_behind_for_long(self, one: Copy, other: Copy) -> bool:
-        """Tell whether two copies differ, and no message of the last moment explains it."""
-        behind = min(one, other, key=lambda each: each.last)
-        return one.state != other.state and behind.last_at < max(one.last_at, other.last_at, self._now) - CLOCKS
+    @property
+    def is_ordered(self) -> bool:
+        """Tell whether only the Raft log makes gaps."""
+        return not self.has_ttl and not self.is_consumed
 
-    def seems_to_lack(self, one: Copy, other: Copy) -> bool:
-        """Tell whether ``one`` has removed messages that ``other`` keeps. A second sample decides."""
-        if self._has_ttl:
-            return False
-        if self._is_consumed:
-            return self._has_removed_more(one, other)
-        if self._has_max_age and one.first != other.first:
-            return self._has_more_gaps(one, other)
-        # each later message may have replaced an earlier one
-        is_replaced = one.last > other.last and (one.messages or 0) >= (other.messages or 0) and self._overwrites
-        return one.removed > other.removed and not is_replaced
+    @property
+    def is_logged(self) -> bool:
+        """Tell whether only the Raft log removes messages, not expiry or acknowledgements."""
+        return self.is_ordered and not self.has_max_age
+
+
+class Comparison(Struct, frozen=True):
+    """The copies of one stream by node. With two samples, ``before`` has them as they were ``seconds`` earlier.
+
+    ``now`` is the time of the sample by the fastest clock of a server. With ``is_quiet``, the only sample was taken
+    long after the last message.
+    """
+
+    copies: Mapping[str, Copy]
+    before: Mapping[str, Copy] | None = None
+    removals: Removals = Removals()
+    now: float = 0.0
+    seconds: float = 0.0
+    is_quiet: bool = False
+
+    def relation(self, one: Copy, other: Copy) -> Relation:
+        """Return how ``one`` relates to the messages of ``other``."""
+        is_final = self.is_at_rest(one, other) and not self._is_expiring(one, other)
+        if is_other_history(one, other) or (is_final and _end_differently(one, other)):
+            return Relation.DIVERGED
+        if self._is_in_motion(one, other):
+            lacks, may_lack = self._has_lost(one, other), self._may_have_lost(one, other)
+        else:
+            may_lack = self._is_short(one, other)
+            is_unexplained = is_final or one.last < other.last or self._has_more_gaps(one, other)
+            lacks = may_lack and is_unexplained and self.is_at_rest(one, other)
+        if lacks:
+            return Relation.LACKING
+        if self.before and self.lag(one, other):
+            return Relation.BEHIND
+        return Relation.UNKNOWN if may_lack else Relation.SAME
+
+    def lag(self, one: Copy, other: Copy) -> int:
+        """Return the sequences by which ``one`` is behind. Those that arrived since an earlier sample do not count."""
+        due = other.last if self.before is None else max((each.last for each in self.before.values()), default=0)
+        return max(0, min(due, other.last) - one.last)
 
     def differs(self, one: Copy, other: Copy) -> bool:
         """Tell whether two copies differ by more than the delay between the servers' responses explains."""
-        if self._is_at_rest(one, other):
-            if self._is_expiring(one, other):
-                return one.last != other.last or self._has_more_gaps(one, other) or self._has_more_gaps(other, one)
-            return one.state != other.state or _are_forked(one, other)
-        if self._is_in_motion(one, other):
-            return self._has_lost(one, other) or self._has_lost(other, one)
-        return is_other_history(one, other) or is_other_history(other, one)
+        return self.relation(one, other) in LASTING or self.relation(other, one) in LASTING
 
     def side(self, one: Copy, copies: Iterable[Copy]) -> list[Copy]:
         """Return the copies that agree with ``one``, without those that lack messages of another of them.
@@ -164,19 +189,9 @@ class Comparison:
         ]
 
     def has_own(self, one: Copy, other: Copy) -> bool:
-        """Tell whether the numbers show that ``one`` has messages that ``other`` lacks, and will not get."""
-        if one.is_empty or one is other:
-            return False
-        if self._is_in_motion(one, other):
-            return self._has_lost(other, one)
-        if other.is_empty or one.last > other.last or _are_forked(one, other):
-            return True
-        if one.messages is None or other.messages is None:
-            return False
-        # each later message can have replaced an earlier one
-        replaced = other.last - one.last if self._overwrites or not self._is_kept else 0
-        begins_earlier = not replaced and 0 < one.first < other.first
-        return begins_earlier or max(other.removed - one.removed, other.gaps - one.gaps) > replaced
+        """Tell whether ``one`` has messages that ``other`` lacks. Doubt counts, unless both follow a busy log."""
+        relation = Relation.SAME if one.is_empty or one is other else self.relation(other, one)
+        return relation in LASTING or (relation is not Relation.SAME and not self._is_in_motion(one, other))
 
     def may_have_own(self, one: Copy, other: Copy) -> bool:
         """Tell whether ``one`` may have messages that ``other`` lacks. Doubt counts, unless a copy confirms ``other``.
@@ -190,7 +205,7 @@ class Comparison:
         if one.is_empty or not self.differs(one, other):
             return False
         has_gaps = other.gaps > 0 and one.removed > other.removed
-        went_on = other.last > one.last and one.is_current and other.is_current and self._is_at_rest(one, other)
+        went_on = other.last > one.last and one.is_current and other.is_current and self.is_at_rest(one, other)
         if not has_gaps and not went_on:
             return False
         return not any(
@@ -199,38 +214,75 @@ class Comparison:
 
     def is_undecided(self, one: Copy, other: Copy) -> bool:
         """Tell whether ``other`` has removed more than ``one``, and only a second sample can show why."""
-        return not self._before and self._is_in_motion(one, other) and self._has_removed_more(other, one)
+        return not self.before and self._is_in_motion(one, other) and self.has_removed_more(other, one)
 
-    def _is_at_rest(self, *copies: Copy) -> bool:
-        if not self._before:
-            return self._is_quiet and self._is_kept
+    def is_behind_for_long(self, one: Copy, other: Copy) -> bool:
+        """Tell whether two copies differ, and no message of the last moment explains it."""
+        behind = min(one, other, key=lambda each: each.last)
+        return one.state != other.state and behind.last_at < max(one.last_at, other.last_at, self.now) - CLOCK_TOLERANCE
+
+    def seems_to_lack(self, one: Copy, other: Copy) -> bool:
+        """Tell whether ``one`` has removed messages that ``other`` keeps. A second sample decides."""
+        if self.removals.has_ttl:
+            return False
+        if self.removals.is_consumed:
+            return self.has_removed_more(one, other)
+        if self.removals.has_max_age and one.first != other.first:
+            return self._has_more_gaps(one, other)
+        # each later message may have replaced an earlier one
+        went_on = one.last > other.last and (one.messages or 0) >= (other.messages or 0)
+        return one.removed > other.removed and not (went_on and self.removals.overwrites)
+
+    def earlier(self, copy: Copy) -> Copy | None:
+        """Return a copy as it was in the earlier sample, if that has it."""
+        return self.before.get(copy.node) if self.before else None
+
+    def is_at_rest(self, *copies: Copy) -> bool:
+        """Tell whether some copies are known neither to receive nor to remove messages."""
+        if not self.before:
+            return self.is_quiet and self.removals.is_logged
         return all(
-            (then := self._before.get(each.node)) is not None
-            and (then.messages, then.last) == (each.messages, each.last)
+            (then := self.earlier(each)) is not None and (then.messages, then.last) == (each.messages, each.last)
             for each in copies
         )
 
     def _is_in_motion(self, one: Copy, other: Copy) -> bool:
         """Tell whether two copies follow the same Raft log and may still receive messages."""
-        is_one_log = not is_other_history(one, other) and not is_other_history(other, one)
-        return one.is_current and other.is_current and is_one_log and not self._is_at_rest(one, other)
+        is_one_log = one.is_current and other.is_current and not is_other_history(one, other)
+        return is_one_log and not self.is_at_rest(one, other)
+
+    def _is_short(self, one: Copy, other: Copy) -> bool:
+        """Tell whether ``one`` would lack messages of ``other`` if both had been read at the same instant."""
+        if one.last < other.last or _end_differently(one, other):
+            return True
+        if one.is_empty or other.is_empty or one.messages is None or other.messages is None:
+            return one.is_empty and not other.is_empty
+        # each later message can have replaced an earlier one
+        replaced = one.last - other.last if self.removals.overwrites or not self.removals.is_logged else 0
+        begins_later = not replaced and 0 < other.first < one.first
+        return begins_later or max(one.removed - other.removed, one.gaps - other.gaps) > replaced
+
+    def _may_have_lost(self, one: Copy, other: Copy) -> bool:
+        """Tell whether the two numbers that only grow leave a doubt, while clients write."""
+        mine, theirs = self.earlier(one) or one, self.earlier(other) or other
+        has_gap = self.removals.is_ordered and self.has_removed_more(one, other)
+        return has_gap or one.last < theirs.last or mine.removed > other.removed
 
     def _has_lost(self, one: Copy, other: Copy) -> bool:
         """Tell whether ``one`` lacks messages that ``other`` keeps, while clients write."""
         # a deletion may not have reached a replica yet, but no later message can overtake it
-        is_ordered = not self._has_ttl and not self._is_consumed
-        if is_ordered and one.last < other.last and self._has_removed_more(one, other):
+        if self.removals.is_ordered and one.last < other.last and self.has_removed_more(one, other):
             return True
-        mine, theirs = self._before.get(one.node), self._before.get(other.node)
+        mine, theirs = self.earlier(one), self.earlier(other)
         if mine is None or theirs is None:
             return False
-        if self._seconds >= _APPLIED and mine.last == one.last < theirs.last:
+        if self.seconds >= REPLICATION and mine.last == one.last < theirs.last:
             return True  # it counts as current, but stores nothing
-        return not self._has_ttl and self._keeps_lacking(one, other, mine, theirs)
+        return not self.removals.has_ttl and self._keeps_lacking(one, other, mine, theirs)
 
     def _keeps_lacking(self, one: Copy, other: Copy, mine: Copy, theirs: Copy) -> bool:
         """Tell whether ``one`` has removed too many messages in both samples. It was ``mine``, ``other`` ``theirs``."""
-        has_lasted = self._seconds >= _APPLIED
+        has_lasted = self.seconds >= REPLICATION
         if has_lasted and (one.gaps, other.gaps) == (mine.gaps, theirs.gaps) and self._has_more_gaps(one, other):
             return True
         if one.removed <= other.removed:
@@ -241,10 +293,10 @@ class Comparison:
             return True
         is_constant = one.removed - other.removed == mine.removed - theirs.removed
         # in a bucket each removal comes with a message, and a busy bucket removes more messages than the copy lacks
-        if self._denies_delete and self._has_removed_more(one, other) and self._has_removed_more(mine, theirs):
-            return not self._is_consumed and is_constant
+        if self.removals.denies_delete and self.has_removed_more(one, other) and self.has_removed_more(mine, theirs):
+            return not self.removals.is_consumed and is_constant
         # the replica of a consumer can lag for long, but not by the same number
-        return has_lasted and self._has_removed_more(mine, other) and (is_constant or not self._is_consumed)
+        return has_lasted and self.has_removed_more(mine, other) and (is_constant or not self.removals.is_consumed)
 
     def _has_fewer_values(self, one: Copy, other: Copy) -> bool:
         """Tell whether a bucket's copy has fewer messages than the distance in the log explains.
@@ -252,38 +304,37 @@ class Comparison:
         A message adds at most one value. It removes at most the history of its key.
         """
         ahead = one.last - other.last
-        explained = ahead * (self._history - 1) if ahead > 0 else -ahead
-        return self._history > 0 and (other.messages or 0) - (one.messages or 0) > explained
+        explained = ahead * (self.removals.history - 1) if ahead > 0 else -ahead
+        is_bucket = self.removals.history > 0 and self.removals.is_logged
+        return is_bucket and (other.messages or 0) - (one.messages or 0) > explained
 
     def _has_more_gaps(self, one: Copy, other: Copy) -> bool:
         """Tell whether ``one`` has gaps that ``other`` lacks, in a stream whose messages expire in their order."""
-        if not self._has_max_age or self._overwrites or self._is_consumed or self._has_ttl or other.is_empty:
+        if not self.removals.has_max_age or self.removals.overwrites or not self.removals.is_ordered or other.is_empty:
             return False
         return one.gaps - other.gaps > max(0, other.first - one.first)
 
     def _is_expiring(self, one: Copy, other: Copy) -> bool:
         """Tell whether a copy begins with a message that has expired by the clock of another server."""
         oldest = min(one, other, key=lambda each: each.first)
-        is_due = oldest.first_at + self._max_age < self._now + _APPLIED
-        return self._has_max_age and one.first != other.first and is_due
+        is_due = oldest.first_at + self.removals.max_age < self.now + REPLICATION
+        return self.removals.has_max_age and one.first != other.first and is_due
 
-    def _has_removed_more(self, one: Copy, other: Copy) -> bool:
+    def has_removed_more(self, one: Copy, other: Copy) -> bool:
         """Tell whether ``one`` has removed more messages than ``other``, though it has not received more."""
         # each server lets the oldest messages expire by its own clock
-        is_comparable = not self._has_max_age or one.first == other.first
+        is_comparable = not self.removals.has_max_age or one.first == other.first
         return is_comparable and one.last <= other.last and one.removed > other.removed
 
 
-def _number(settings: Mapping[str, str], name: str) -> int:
-    """Return a limit of a stream; 0 if it has none."""
-    value = settings.get(name, "")
-    return int(value) if value.isdecimal() and len(value) <= _DIGITS else 0
+def is_other_history(one: Copy, other: Copy) -> bool:
+    """Tell whether one of two copies has the higher sequence, but the other has the newer message."""
+    shorter, longer = (one, other) if one.last < other.last else (other, one)
+    return longer.last > shorter.last and 0 < longer.last_at < shorter.last_at - CLOCK_TOLERANCE
 
 
-def _are_forked(one: Copy, other: Copy) -> bool:
-    """Tell whether each of two copies ends with a message that the other one never had."""
-    if one.last != other.last:
-        return is_other_history(one, other) or is_other_history(other, one)
+def _end_differently(one: Copy, other: Copy) -> bool:
+    """Tell whether two copies have different messages under the same last sequence."""
     # a server that has removed the last message can report any time for it
-    is_plain = all(each.messages and each.last_at and not each.gaps for each in (one, other))
-    return is_plain and abs(one.last_at - other.last_at) > CLOCKS
+    is_plain = one.last == other.last and all(each.messages and each.last_at and not each.gaps for each in (one, other))
+    return is_plain and abs(one.last_at - other.last_at) > CLOCK_TOLERANCE

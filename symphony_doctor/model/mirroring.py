@@ -10,23 +10,26 @@ from enum import Enum, auto
 from functools import cached_property
 from typing import Final
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-
-_NANOSECONDS: Final = 1e9
+from symphony_doctor.model.retention import (
+    LIMITS,
+    limit,
+    max_age,
+    number,
+    refuses_when_full,
+    removes_acknowledged,
+    setting,
+)
 
 _LONGEST_STOP: Final = 3600.0
 """Seconds for which a node is expected to be down at most."""
 
 _SAMPLING: Final = 60.0
 """Seconds by which the responses of two servers can be apart."""
-
-_CLOCKS: Final = 1.0
-"""Seconds by which the clocks of two servers can differ."""
-
-_LIMITS: Final = ("max_msgs", "max_bytes", "max_age", "max_msgs_per_subject")
 
 
 class Refill(Enum):
@@ -52,7 +55,7 @@ class Origins:
 
     def of(self, mirror: Stream) -> tuple[Stream, ...]:
         """Return the streams that can be the origin of a mirror: several accounts can export one of that name."""
-        name, api = mirror.config.mirror or "", _setting(mirror.config, "mirror.external.api")
+        name, api = mirror.config.mirror or "", setting(mirror.config, "mirror.external.api")
         if not api:
             return tuple(filter(None, [self._cluster.stream(mirror.account, name)]))
         if api.startswith("$JS."):
@@ -69,7 +72,7 @@ class Origins:
             return found.pop() if len(found) == 1 else Refill.UNKNOWN
         if not mirror.state.messages:
             return Refill.WHOLE
-        is_deleted = self._knows_all_streams and not _setting(mirror.config, "mirror.external.api")
+        is_deleted = self._knows_all_streams and not setting(mirror.config, "mirror.external.api")
         return Refill.PARTIAL if is_deleted else Refill.UNKNOWN
 
     @cached_property
@@ -94,30 +97,30 @@ def _refill(mirror: Stream, origin: Stream, now: float) -> Refill:
 def _drops_sooner(origin: StreamState, mirror: StreamConfig, now: float) -> bool:
     """Tell whether the origin is near a limit that the mirror does not have."""
     config = origin.config
-    if _setting(config, "retention") not in {"", "limits"}:
+    if removes_acknowledged(config):
         return True
-    is_refusing = _setting(config, "discard") == "new"
+    is_refusing = refuses_when_full(config)
     is_near = {
-        "max_msgs": not is_refusing and 2 * origin.messages >= _limit(config, "max_msgs"),
-        "max_bytes": not is_refusing and 2 * origin.stored_bytes >= _limit(config, "max_bytes"),
-        "max_age": now + _LONGEST_STOP - (origin.first_at if origin.messages else now) >= _max_age(config),
+        "max_msgs": not is_refusing and 2 * origin.messages >= limit(config, "max_msgs"),
+        "max_bytes": not is_refusing and 2 * origin.stored_bytes >= limit(config, "max_bytes"),
+        "max_age": now + _LONGEST_STOP - (origin.first_at if origin.messages else now) >= max_age(config),
         "max_msgs_per_subject": True,
     }
-    return any(is_near[key] and _limit(config, key) < _limit(mirror, key) for key in _LIMITS)
+    return any(is_near[key] and limit(config, key) < limit(mirror, key) for key in LIMITS)
 
 
 def _has_more(mirror: StreamState, origin: StreamState, now: float) -> bool:
     """Tell whether the origin lacks messages of the mirror. The two were not read at the same instant."""
-    expires = mirror.first_at + _max_age(mirror.config) < now + _SAMPLING
+    expires = mirror.first_at + max_age(mirror.config) < now + _SAMPLING
     if not mirror.messages or expires:
         return False
     # an origin that was restored from a backup is younger than its own messages, too
     born = min(origin.created_at, origin.first_at or origin.created_at)
-    if 0 < mirror.first_at < born - _CLOCKS:
+    if 0 < mirror.first_at < born - timing.CLOCK_TOLERANCE:
         return True  # the origin was deleted and created again
     ahead = mirror.last_sequence - origin.last_sequence
     # an origin with limits has already replaced messages that a mirror which is behind still has
-    is_comparable = ahead >= 0 or all(_limit(origin.config, key) == float("inf") for key in _LIMITS)
+    is_comparable = ahead >= 0 or not any(number(origin.config, key) for key in LIMITS)
     return (is_comparable and mirror.first_sequence < origin.first_sequence) or (
         mirror.messages - max(0, ahead) > origin.messages and (is_comparable or not _is_sized(origin.config))
     )
@@ -125,18 +128,4 @@ def _has_more(mirror: StreamState, origin: StreamState, now: float) -> bool:
 
 def _is_sized(config: StreamConfig) -> bool:
     """Tell whether one large message can replace several small ones."""
-    return _limit(config, "max_bytes") < float("inf")
-
-
-def _max_age(config: StreamConfig) -> float:
-    return _limit(config, "max_age") / _NANOSECONDS
-
-
-def _limit(config: StreamConfig, key: str) -> float:
-    """Return a limit of a stream; infinite if it is not set."""
-    text = _setting(config, key)
-    return (float(text) if text.isdecimal() else 0.0) or float("inf")
-
-
-def _setting(config: StreamConfig, key: str) -> str:
-    return next((value.strip('"') for path, value in config.settings if path == key), "")
+    return limit(config, "max_bytes") < float("inf")

@@ -13,6 +13,8 @@ from functools import cached_property
 from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation
+from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState
 
@@ -43,11 +45,10 @@ class Group(Struct, frozen=True):
 
 
 class ReplicaSync:
-    """Comparison of the replicas of every stream in a cluster."""
+    """The replicas of every stream in a cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._earlier = ReplicaSync(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
+        self._cluster, self._samples = cluster, CopySamples(cluster)
 
     def group(self, stream: Stream, stopping: Collection[str]) -> Group | None:
         """Return the replicas of a stream before some servers stop; ``None`` if no leader reports them."""
@@ -56,15 +57,15 @@ class ReplicaSync:
         if stream.config.num_replicas == 1 and not stream.state.replicas:
             alone = frozenset((stream.state.leader,))
             return Group(1, alone, alone)
-        states = self._states(stream)
+        states, earlier = self._samples.by_server(stream.account, stream.name), self._samples.earlier
         # a server that has just started calls itself the leader, without followers
         leaders = (stream.state, *(each for name, each in states.items() if each.leader == name))
         leader = next((each for each in leaders if each.replicas), stream.state)
         followers = {each.name: each for each in leader.replicas}
         members = frozenset((leader.leader, *followers))
         copies = {name: each for name, each in states.items() if name in members}
-        before = self._earlier._states(stream) if self._earlier is not None else None  # noqa: SLF001
-        lacking = self._lacking(members, copies, before, stopping)
+        before = earlier.by_server(stream.account, stream.name) if earlier is not None else None
+        lacking = self._lacking(stream, members, copies, stopping)
         following = {name for name, each in followers.items() if _follows(each, copies.get(name), before)}
         following.add(leader.leader)
         return Group(
@@ -77,31 +78,18 @@ class ReplicaSync:
         )
 
     def _lacking(
-        self, members: Collection[str], copies: _States, before: _States | None, stopping: Collection[str]
+        self, stream: Stream, members: frozenset[str], states: _States, stopping: Collection[str]
     ) -> dict[str, int]:
         """Return the number of messages that each copy lacks. Servers that could not be queried are omitted."""
-        wanted = max((each.last_sequence for each in copies.values()), default=0)
-        if before is not None:
-            wanted = min(wanted, max((each.last_sequence for each in before.values()), default=0))
-        found = {
-            name: wanted - last
-            for name in members
-            if name in self._complete or name in copies
-            if (last := copies[name].last_sequence if name in copies else 0) < wanted
-        }
-        return _with_gaps(copies, before, stopping) | found
-
-    def _states(self, stream: Stream) -> _States:
-        key = stream.account, stream.name
-        return {name: own[key] for name, own in self._by_server.items() if key in own}
-
-    @cached_property
-    def _by_server(self) -> Mapping[str, Mapping[tuple[str, str], StreamState]]:
-        return {
-            node.peer_name: {(each.account, each.config.name): each for each in node.jetstream.value.streams}
-            for node in self._cluster.nodes
-            if isinstance(node.jetstream, Seen)
-        }
+        empty = {name: Copy(name, 0, 0.0, 0) for name in (members & self._complete) - states.keys()}
+        if not empty and len({(each.messages, each.last_sequence) for each in states.values()}) <= 1:
+            return {}  # nearly always
+        comparison, servers = self._samples.comparison(stream), self._samples.server_names
+        nodes = (name for name, _ in self._samples.reported(stream.account, stream.name))
+        copies = {servers[name]: comparison.copies[name] for name in nodes if servers[name] in members}
+        newest = max((copies | empty).values(), key=lambda each: each.last)
+        behind = {name: lag for name, each in (copies | empty).items() if (lag := comparison.lag(each, newest))}
+        return _with_gaps(comparison, copies, stopping) | behind
 
     @cached_property
     def _complete(self) -> frozenset[str]:
@@ -127,17 +115,15 @@ def _follows(replica: Replica, own: StreamState | None, before: _States | None) 
     return was_current or (own is not None and earlier is not None and own.last_sequence > earlier.last_sequence)
 
 
-def _with_gaps(copies: _States, before: _States | None, stopping: Collection[str]) -> dict[str, int]:
-    """Return the shortfall of each remaining copy, if the stream is idle and a stopping copy has more than all."""
-    most = max((each.messages for name, each in copies.items() if name in stopping), default=0)
-    short = {name: most - each.messages for name, each in copies.items() if name not in stopping}
-    if not short or min(short.values()) <= 0:
+def _with_gaps(comparison: Comparison, copies: Mapping[str, Copy], stopping: Collection[str]) -> dict[str, int]:
+    """Return the shortfall of each remaining copy, if a stopping copy has more messages than all of them."""
+    counts = {name: each.messages or 0 for name, each in copies.items()}
+    fullest = max((name for name in copies if name in stopping), key=counts.__getitem__, default=None)
+    if fullest is None or comparison.removals.is_consumed:
         return {}
-    # with interest or work-queue retention, each replica removes acknowledged messages independently
-    if any(dict(each.config.settings).get("retention", "limits").strip('"') != "limits" for each in copies.values()):
-        return {}
-    is_at_rest = before is None or all(
-        name in before and (before[name].messages, before[name].last_sequence) == (each.messages, each.last_sequence)
-        for name, each in copies.items()
-    )
-    return short if is_at_rest else {}
+    short = {name: counts[fullest] - count for name, count in counts.items() if name not in stopping}
+    # a doubt counts, unless a second sample shows that clients write
+    is_busy = comparison.before is not None and not comparison.is_at_rest(*copies.values())
+    risks = {Relation.LACKING} if is_busy else set(Relation) - {Relation.SAME}
+    is_short = all(short[name] > 0 and comparison.relation(copies[name], copies[fullest]) in risks for name in short)
+    return short if is_short else {}

@@ -1,11 +1,10 @@
 """The ledger: streams and consumers before a change, compared with every replica afterwards.
 
-``remedies.ledger`` sends the requests. A ``Record`` is stored with ``msgspec.to_builtins`` and read with
+``jetstream.ledger`` sends the requests. A ``Record`` is stored with ``msgspec.to_builtins`` and read with
 ``msgspec.convert``.
 
-Clients keep writing and servers respond at different moments, so the counts of two replicas need not be equal. Two
-numbers of a copy only grow: its last sequence, and how many messages it has removed. A follower is complete if both lie
-between its leader's earlier and later values.
+Clients keep writing and servers respond at different moments, so the counts of two replicas need not be equal. A
+follower is complete only if two readings show ``Relation.SAME`` between it and its leader, in both directions.
 """
 
 from __future__ import annotations
@@ -18,16 +17,12 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from symphony_doctor.model import timing
+from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation
+from symphony_doctor.model.retention import SIZE_LIMITS
 from symphony_doctor.model.scaling_mark import unpinned, without_mark
 
-_FOLLOWED: Final = 10.0
-"""Seconds without contact after which a server considers an origin stalled (stream.go, sourceHealthCheckInterval)."""
-
-_FOLLOWS: Final = 3.0
-"""Seconds without contact that are accepted after a change. An origin sends a heartbeat every second."""
-
 _EXPIRING: Final = ("max_age", "allow_msg_ttl", "allow_rollup_hdrs", "allow_msg_schedules", "mirror")
-_LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
 
 
 class Position(Struct, frozen=True):
@@ -70,10 +65,9 @@ class StreamCopy(Struct, frozen=True):
     silent: dict[str, float] = {}
     consumers: tuple[ConsumerCopy, ...] = ()
 
-    @property
-    def removed(self) -> int:
-        """Return how many of its sequences have no message."""
-        return self.last - self.messages
+    def on(self, server: str) -> Copy:
+        """Return its numbers as the copy of a member of its group."""
+        return Copy(server, self.last, 0.0, self.messages, self.first, is_current=True)
 
 
 class Record(Struct, frozen=True):
@@ -141,7 +135,7 @@ def origin_key(origin: Mapping[str, Any]) -> str:
 
 def followed(silent: Mapping[str, float]) -> list[str]:
     """Return the origins that a stream had recent contact with."""
-    return [key for key, seconds in silent.items() if 0 <= seconds <= _FOLLOWED]
+    return [key for key, seconds in silent.items() if 0 <= seconds <= timing.SOURCE_STALLED]
 
 
 def has_limits(account_info: Mapping[str, Any]) -> bool:
@@ -218,7 +212,7 @@ def compare(
                 found += _origins(before, second)
                 found += _consumers(before, earlier, later, allows_deletion=allows_deletion)
             if later.has_followers:
-                found += _followers(first, second, earlier.copies[name], later.copies[name])
+                found += _followers(second, earlier.copies[name], later.copies[name])
     return found
 
 
@@ -226,14 +220,15 @@ def _is_new(before: StreamCopy | ConsumerCopy, now: StreamCopy | ConsumerCopy) -
     """Tell whether a stream or consumer was recreated. A server's and the meta group's times differ slightly."""
     if not (before.created and now.created):
         return False
-    return (datetime.fromisoformat(now.created) - datetime.fromisoformat(before.created)).total_seconds() > 1
+    later = datetime.fromisoformat(now.created) - datetime.fromisoformat(before.created)
+    return later.total_seconds() > timing.CLOCK_TOLERANCE
 
 
 def _is_behind(copy: ConsumerCopy, other: ConsumerCopy) -> bool:
     return copy.acknowledged.is_before(other.acknowledged) or copy.delivered.is_before(other.delivered)
 
 
-def _contents(copy: StreamCopy) -> str:
+def _contents(copy: Copy) -> str:
     return f"{copy.messages} messages up to sequence {copy.last}"
 
 
@@ -241,16 +236,23 @@ def _may_remove(config: Mapping[str, Any]) -> bool:
     """Tell whether clients or limits can remove messages."""
     if config.get("retention", "limits") != "limits" or any(config.get(key) for key in _EXPIRING):
         return True
-    return any(config.get(key, -1) > 0 for key in _LIMITS) or not (
+    return any(config.get(key, -1) > 0 for key in SIZE_LIMITS) or not (
         config.get("deny_delete") and config.get("deny_purge")
     )
 
 
-def _messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+def lost_messages(stream: str, before: Copy, now: Copy, *, is_mirror: bool = False, may_remove: bool = True) -> str:
+    """Return a sentence if a stream has lost messages since ``before``; else an empty string."""
     # a stream that restarted empty can already have passed its former last sequence
-    began_again = bool(before.messages and now.messages) and now.first < before.first and not now.config.get("mirror")
-    if now.last < before.last or began_again or (now.removed > before.removed and not _may_remove(before.config)):
-        text = f"stream {now.name} had {_contents(before)}, but has {_contents(now)} on {now.leader}"
+    began_again = bool(before.messages and now.messages) and now.first < before.first and not is_mirror
+    if now.last < before.last or began_again or (now.removed > before.removed and not may_remove):
+        return f"stream {stream} had {_contents(before)}, but has {_contents(now)} on {now.node}"
+    return ""
+
+
+def _messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+    old, new, is_mirror = before.on(before.leader), now.on(now.leader), bool(now.config.get("mirror"))
+    if text := lost_messages(now.name, old, new, is_mirror=is_mirror, may_remove=_may_remove(before.config)):
         yield Difference(Kind.MESSAGES, now.name, text, now.leader, leader_lacks=True)
 
 
@@ -265,27 +267,27 @@ def _configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterat
 
 def _origins(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
     for key, seconds in before.silent.items():
-        if 0 <= seconds <= _FOLLOWED and not 0 <= now.silent.get(key, -1) <= _FOLLOWS:
+        if 0 <= seconds <= timing.SOURCE_STALLED and not 0 <= now.silent.get(key, -1) <= timing.SOURCE_CONTACT:
             yield Difference(Kind.STALLED, now.name, f"stream {now.name} does not follow {json.loads(key)[0]}")
 
 
 def _followers(
-    first: StreamCopy, second: StreamCopy, earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
+    led: StreamCopy, earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
 ) -> Iterator[Difference]:
-    name = second.name
-    for server in second.members:
+    name = led.name
+    for server in led.members:
         if server not in earlier or server not in later:
             yield Difference(Kind.UNKNOWN, name, f"{server} does not report its replica of stream {name}", server)
             continue
-        old, new = earlier[server], later[server]
-        if new.last < first.last or old.removed > second.removed:
-            short = server
-        elif old.last > second.last or new.removed < first.removed:
-            short = second.leader
-        else:
-            continue
-        text = f"stream {name} has {_contents(new)} on {server}, but {_contents(second)} on its leader {second.leader}"
-        yield Difference(Kind.MESSAGES, name, text, short, leader_lacks=short == second.leader)
+        now, before = ({each: copies[each].on(each) for each in (server, led.leader)} for copies in (later, earlier))
+        # any removal is allowed, because a scaling can change the retention between two readings
+        comparison, copy, leader = Comparison(now, before), now[server], now[led.leader]
+        short = [] if comparison.relation(copy, leader) is Relation.SAME else [server]
+        # a follower that is behind still has messages that the leader has rightly removed
+        if comparison.relation(leader, copy) is not Relation.SAME and not comparison.lag(copy, leader):
+            short.append(led.leader)
+        text = f"stream {name} has {_contents(copy)} on {server}, but {_contents(leader)} on its leader {led.leader}"
+        yield from (Difference(Kind.MESSAGES, name, text, each, leader_lacks=each == led.leader) for each in short)
 
 
 def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, ConsumerCopy]]:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.copy_comparison import copy_of
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import Stream, StreamState
+from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.replica_sync import ReplicaSync
-from symphony_doctor.safety import ledger
+from symphony_doctor.model.retention import led_state
+from symphony_doctor.safety.ledger import lost_messages
 
 StreamName = tuple[str, str]
 """The public key of an account, and the name of a stream."""
@@ -50,7 +52,7 @@ def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
         key = stream.account, stream.name
         group = sync.group(stream, ())
         if group is None:
-            if name in stream.listed_by | stream.assigned and _led(before.stream(*key)) is not None:
+            if name in stream.listed_by | stream.assigned and led_state(before.stream(*key)) is not None:
                 found[key] = 0
         elif server in group.members - group.in_sync:
             found[key] = sum(each.messages for each in group.behind if each.server == server)
@@ -66,29 +68,16 @@ def losses(before: Cluster, now: Cluster) -> Iterator[str]:
     Single copies in memory are skipped: the gate reports their loss.
     """
     for stream in before.streams:
-        old, new = _led(stream), _led(now.stream(stream.account, stream.name))
+        old, new = led_state(stream), led_state(now.stream(stream.account, stream.name))
         if old is None or new is None or not (stream.config.is_file or old.replicas):
             continue
-        is_back = new.last_sequence < old.last_sequence or new.first_sequence < old.first_sequence
-        # a mirror takes its sequences from its origin
-        if is_back and stream.config.mirror is None:
-            reading = ledger.Reading({stream.name: {new.leader: _copy(new)}}, has_followers=False)
-            found = ledger.compare(
-                ledger.Record(stream.account, (_copy(old),)), reading, reading, {}, allows_deletion=True
-            )
-            yield from (each.text for each in found if each.kind is ledger.Kind.MESSAGES)
-
-
-def _led(stream: Stream | None) -> StreamState | None:
-    return stream.state if stream is not None and stream.by_leader else None
+        # a mirror takes its sequences from its origin, and only a client creates a stream again
+        if stream.config.mirror is not None or 0 < old.created_at < new.created_at - timing.CLOCK_TOLERANCE:
+            continue
+        if text := lost_messages(stream.name, copy_of(old.leader, old), copy_of(new.leader, new)):
+            yield text
 
 
 def _has_followers(stream: Stream | None) -> bool:
-    state = _led(stream)
+    state = led_state(stream)
     return state is not None and bool(state.replicas)
-
-
-def _copy(state: StreamState) -> ledger.StreamCopy:
-    created = datetime.fromtimestamp(state.created_at, UTC).isoformat() if state.created_at > 0 else ""
-    counts = state.messages, state.first_sequence, state.last_sequence
-    return ledger.StreamCopy(state.config.name, {"num_replicas": 1}, created, *counts, state.leader, (state.leader,))

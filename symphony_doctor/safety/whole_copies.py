@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
 
-from symphony_doctor.model.copies import Copies, Vote, copy_of, is_other_history, quiet_since, stream_states
-from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import Stream, StreamState
+from symphony_doctor.model.copies import Copies, Vote
+from symphony_doctor.model.copy_comparison import LASTING, Comparison, Copy, Relation, copy_of
+from symphony_doctor.model.copy_samples import CopySamples
+from symphony_doctor.model.jetstream import Replica, Stream
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.retention import led_state
 from symphony_doctor.safety.assignments import Assignments
 from symphony_doctor.safety.node_store import (
     YOUNG,
@@ -26,7 +28,7 @@ class WholeCopies(Assignments):
         """Streams of which one node has the only copy, or messages that the leader lacks: a start may delete these."""
         found: dict[str, list[StreamKey]] = {}
         for stream in self._cluster.streams:
-            if (stream.state is None or not stream.by_leader) and (only := self._only_copy(stream)) is not None:
+            if led_state(stream) is None and (only := self._only_copy(stream)) is not None:
                 found.setdefault(only, []).append(StreamKey(stream.account, stream.name))
         for name, key, is_certain in self._ahead:
             if is_certain:
@@ -45,29 +47,24 @@ class WholeCopies(Assignments):
         While clients write, any replica that responds after its leader has more, and it need not count as current.
         """
         found: list[tuple[str, StreamKey, bool]] = []
-        quiet = quiet_since(self._cluster)
         for stream in self._cluster.streams:
-            leader = stream.state
-            if leader is None or not stream.by_leader:
-                continue
-            behind = {replica.name for replica in leader.replicas if not replica.current}
-            for name, state in self._states(stream) if behind else ():
-                if is_other_history(copy_of(leader.leader, leader), copy_of(name, state)):
-                    continue  # each has messages that the other lacks
-                if name in behind and state.last_sequence > leader.last_sequence and state.messages > leader.messages:
-                    then = self._earlier_states.get(name, {}).get(stream.account, {}).get(stream.name)
-                    is_certain = state.last_at < quiet or (
-                        then is not None and then.last_sequence == state.last_sequence
+            late = {each.name for each in _late_replicas(stream)}
+            for comparison, leader, copy in self._followers(stream) if late else ():
+                name, then = self._samples.server_names[copy.node], comparison.earlier(copy)
+                has_more = name in late and copy.last > leader.last and (copy.messages or 0) > (leader.messages or 0)
+                if has_more and comparison.relation(leader, copy) not in {Relation.SAME, Relation.DIVERGED}:
+                    has_ended = copy.last_at < self._samples.quiet_since or (
+                        then is not None and then.last == copy.last
                     )
-                    if is_certain or then is None:
-                        found.append((name, StreamKey(stream.account, stream.name), is_certain))
+                    if has_ended or then is None:
+                        found.append((name, StreamKey(stream.account, stream.name), has_ended))
         return tuple(found)
 
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """By server, the streams whose copy there has diverged permanently from the copies to keep."""
         found: dict[str, list[StreamKey]] = {}
-        servers = {node.name: node.peer_name for node in self._cluster.nodes}
+        servers = self._samples.server_names
         for vote in self._votes:
             for copy in vote.odd:
                 found.setdefault(servers[copy.node], []).append(StreamKey(vote.stream.account, vote.stream.name))
@@ -79,11 +76,8 @@ class WholeCopies(Assignments):
 
     def contents(self, account: str, stream: str) -> Mapping[str, tuple[int, int]]:
         """Return the number of messages and the last sequence of a stream on each server."""
-        return {
-            name: _content(state)
-            for name, states in self._states_by_server.items()
-            if (state := states.get(account, {}).get(stream)) is not None
-        }
+        states = self._samples.by_server(account, stream)
+        return {name: (state.messages, state.last_sequence) for name, state in states.items()}
 
     def _only_copy(self, stream: Stream) -> str | None:
         """Return the one node with a copy of a replicated stream that has no leader, while all its nodes are up."""
@@ -150,59 +144,45 @@ class WholeCopies(Assignments):
     @cached_property
     def _partial_copies(self) -> Mapping[StreamKey, frozenset[str]]:
         """The peers whose copy of a stream lacks messages, by the leader's report, the message counts or the disks."""
-        found: dict[StreamKey, frozenset[str]] = {}
-        for stream in self._cluster.streams:
-            leader = stream.state
-            if leader is None or not stream.by_leader:
-                continue
-            key = StreamKey(stream.account, stream.name)
-            behind = {replica.peer or peer_id(replica.name) for replica in leader.replicas if not replica.current}
-            # the count grows with the sequence, unless messages expire or are consumed
-            settings = dict(stream.config.settings)
-            is_kept = settings.get("max_age", "0") == "0" and settings.get("retention") in {None, '"limits"', "limits"}
-            for name, state in self._states(stream) if is_kept else ():
-                missed = leader.last_sequence - state.last_sequence
-                if missed >= 0 and state.messages + missed < leader.messages:
-                    behind.add(peer_id(name))
-            if behind:
-                found[key] = _peer_set(frozenset(behind))
-        for key, held in self._positions().items():
-            if key not in found and not self._has_leader:
-                newest = max(held.values())
-                found[key] = frozenset(peer for peer, last in held.items() if last < newest)
+        found = {
+            StreamKey(stream.account, stream.name): _peer_set(peers)
+            for stream in self._cluster.streams
+            if (peers := frozenset(self._partial_followers(stream)))
+        }
+        for key, held in () if self._has_leader else self._samples.stored.items():
+            newest = max(each.last for each in held.values())
+            older = frozenset(self.peer(name) for name, each in held.items() if each.last < newest)
+            found.setdefault(StreamKey(*key), older)
         return found
 
-    def _positions(self) -> Mapping[StreamKey, Mapping[str, int]]:
-        found: dict[StreamKey, dict[str, int]] = {}
-        for peer, node in self._peers.items():
-            for each in node.store.value.positions if isinstance(node.store, Seen) else ():
-                found.setdefault(StreamKey(each.account, each.stream), {})[peer] = each.last_sequence
-        return found
+    def _partial_followers(self, stream: Stream) -> Iterator[str]:
+        """Yield the peers that are not current, or lack messages of the leader. A gap counts even in doubt."""
+        yield from (each.peer or peer_id(each.name) for each in _late_replicas(stream))
+        for comparison, leader, copy in self._followers(stream):
+            has_gap = not comparison.removals.is_consumed and comparison.has_removed_more(copy, leader)
+            if has_gap or comparison.relation(copy, leader) in LASTING:
+                yield self.peer(copy.node)
 
-    def _states(self, stream: Stream) -> Iterator[tuple[str, StreamState]]:
-        """Yield the name of each follower of a stream, with the state that it reports."""
-        for name, states in self._states_by_server.items():
-            state = states.get(stream.account, {}).get(stream.name)
-            if state is not None and stream.state is not None and name != stream.state.leader:
-                yield name, state
+    def _followers(self, stream: Stream) -> Iterator[tuple[Comparison, Copy, Copy]]:
+        """Yield the comparison, the leader's copy and each other reported copy, unless all have the same numbers."""
+        if stream.state is not None and self._samples.may_differ(stream):
+            comparison = self._samples.comparison(stream)
+            leader = copy_of(self._samples.leader(stream), stream.state, is_current=True)
+            for name, copy in comparison.copies.items():
+                if copy.messages is not None and self._samples.server_names[name] != stream.state.leader:
+                    yield comparison, leader, copy
 
     @cached_property
-    def _states_by_server(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
-        return stream_states((node.peer_name, node) for node in self._cluster.nodes)
+    def _samples(self) -> CopySamples:
+        return CopySamples(self._cluster)
 
-    @cached_property
-    def _earlier_states(self) -> Mapping[str, Mapping[str, Mapping[str, StreamState]]]:
-        earlier = self._cluster.earlier
-        return (
-            stream_states((node.peer_name, node) for node in earlier.value.nodes) if isinstance(earlier, Seen) else {}
-        )
+
+def _late_replicas(stream: Stream) -> list[Replica]:
+    """Return the replicas that the leader of a stream does not report as current."""
+    return [each for each in state.replicas if not each.current] if (state := led_state(stream)) else []
 
 
 @lru_cache(maxsize=256)
 def _peer_set(peers: frozenset[str]) -> frozenset[str]:
     """Intern a set of peers, because thousands of streams share the same few sets."""
     return peers
-
-
-def _content(state: StreamState) -> tuple[int, int]:
-    return state.messages, state.last_sequence

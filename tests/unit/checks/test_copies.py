@@ -17,6 +17,7 @@ from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.server import Health
+from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
 
 from .judging import found, only, silent, with_streams
@@ -363,6 +364,24 @@ def test_js016_fault_only_the_leader_of_a_work_queue_has_removed_the_jobs(acknow
     remedies = shown(changed(cluster, "node1", jetstream=Seen(reported, "JSZ")))
     assert remedies.keys() == named
     assert {each.title.startswith("First decide") for each in remedies.values()} == {bool(acknowledged)}
+
+
+def test_short_replicas_of_a_busy_stream_are_not_in_sync() -> None:
+    cluster = written((WHOLE, SHORT, SHORT), ((230, 1, 230), (197, 1, 230), (197, 1, 230)))
+    assert [each.stream.name for each in stopping(cluster, ["node1"]).unavailable] == [FIRST]
+    # their repair stops them
+    assert not stopping(cluster, ["node2"]).unavailable
+
+
+def test_current_replicas_that_lack_the_end_are_not_whole_copies() -> None:
+    cluster = with_numbers({FIRST: (WHOLE, (100, 1, 100), (100, 1, 100))})
+    assert [each.name for each in Prediction(cluster).last_copies(["node1"])] == [FIRST]
+
+
+def test_a_busy_replica_with_old_messages_is_not_outvoted() -> None:
+    """A mirror that is being filled keeps the times of its origin."""
+    cluster = behind(written((WHOLE,) * 3, ((230, 1, 230), (235, 1, 235), (230, 1, 230))), "node2")
+    assert not Prediction(with_streams(cluster, lambda _, state: replace(state, last_at=NOW - 300))).outvoted
 
 
 KEY = ((SYMPHONY, FIRST),)

@@ -83,6 +83,24 @@ def test_a_leader_with_a_gap_replaces_no_other_copy() -> None:
     assert original_holder(BEFORE, every) == ""
 
 
+@pytest.mark.parametrize("last", [150, 170], ids=["idle", "busy"])
+def test_a_leader_that_is_behind_replaces_no_other_copy(last: int) -> None:
+    """In a bucket, the followers that went on have also removed more messages."""
+    every = differences(*(reading(scaled(last=each), node1=scaled(last=110)) for each in (150, last)))
+    assert ("node1", True) in {(each.server, each.leader_lacks) for each in every}
+    assert original_holder(BEFORE, every) == ""
+
+
+def test_a_follower_that_is_behind_in_a_bucket_can_be_replaced() -> None:
+    every = differences(*(reading(scaled(last=each), node2=scaled(last=110)) for each in (150, 170)))
+    assert original_holder(BEFORE, every) == "node1"
+
+
+def test_copies_with_equal_counts_can_each_lack_another_message() -> None:
+    now = reading(scaled(messages=99), node2=scaled(messages=99, first=2))
+    assert found(now) == [(Kind.MESSAGES, "node2"), (Kind.MESSAGES, "node1")]
+
+
 def test_a_follower_that_is_behind_or_silent_is_not_whole() -> None:
     assert found(reading(scaled(), node3=scaled(last=40, messages=40))) == [(Kind.MESSAGES, "node3")]
     silent = Reading({"S": dict.fromkeys(NODES[:2], scaled())})

@@ -1,0 +1,61 @@
+"""Which messages a stream keeps: its retention policy and its limits."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
+from symphony_doctor.model.timing import NANOSECONDS
+
+SIZE_LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
+LIMITS: Final = ("max_age", *SIZE_LIMITS)
+
+_MOST_DIGITS: Final = 19
+"""The digits of the server's largest number. Python refuses to read one with thousands."""
+
+
+def led_state(stream: Stream | None) -> StreamState | None:
+    """Return the state of a stream if its leader reported it; a follower's can be behind."""
+    return stream.state if stream is not None and stream.by_leader else None
+
+
+def setting(config: StreamConfig, key: str) -> str:
+    """Return a setting without quotation marks; empty if it is not set, false or zero."""
+    return dict(config.settings).get(key, "").strip('"')
+
+
+def number(config: StreamConfig, key: str) -> int:
+    """Return a numeric setting; 0 if it is not set, negative or not a number. Durations are in nanoseconds."""
+    text = setting(config, key)
+    return int(text) if text.isdecimal() and len(text) <= _MOST_DIGITS else 0
+
+
+def limit(config: StreamConfig, key: str) -> float:
+    """Return a limit of a stream; infinite if it is not set."""
+    return number(config, key) or inf
+
+
+def max_age(config: StreamConfig) -> float:
+    """Return the seconds after which messages expire; infinite if they do not."""
+    return limit(config, "max_age") / NANOSECONDS
+
+
+def removes_acknowledged(config: StreamConfig) -> bool:
+    """Tell whether a stream is a work queue or has interest retention."""
+    return setting(config, "retention") not in {"", "limits"}
+
+
+def refuses_when_full(config: StreamConfig) -> bool:
+    """Tell whether a stream at max_msgs or max_bytes refuses new messages, instead of removing old ones."""
+    return setting(config, "discard") == "new"
+
+
+def reached_limit(state: StreamState) -> str | None:
+    """Return ``max_msgs`` or ``max_bytes`` if a stream has no room for another message of its usual size."""
+    if state.messages >= limit(state.config, "max_msgs"):
+        return "max_msgs"
+    usual = state.stored_bytes / max(1, state.messages)
+    # sizes vary, and a large message replaces several small ones
+    room = max(usual, 0.0 if refuses_when_full(state.config) else 0.1 * state.stored_bytes)
+    return "max_bytes" if state.stored_bytes + room > limit(state.config, "max_bytes") else None
