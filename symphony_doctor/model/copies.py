@@ -16,6 +16,7 @@ from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation, is
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream, StreamState
+from symphony_doctor.model.reported import reported_consumers
 
 _SWEPT: Final = 2 * timing.INTEREST_SWEEP
 """Seconds after its start within which a server removes acknowledged messages."""
@@ -228,10 +229,9 @@ class Copies:
     def _ack_floors(self) -> Mapping[tuple[str, str], int]:
         """The sequence up to which all consumers have acknowledged, by account and name of their stream."""
         floors: dict[tuple[str, str], int] = {}
-        for node in self._cluster.nodes:
-            for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
-                key = each.account, each.stream
-                floors[key] = min(each.acknowledged, floors.get(key, each.acknowledged))
+        for each in reported_consumers(*self._cluster.nodes):
+            key = each.account, each.stream
+            floors[key] = min(each.acknowledged, floors.get(key, each.acknowledged))
         return floors
 
     @cached_property

@@ -13,6 +13,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copy_comparison import Comparison, Copy, Removals, copy_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState
+from symphony_doctor.model.reported import is_healthy, reported_streams
 from symphony_doctor.model.retention import led_state, removes_acknowledged
 
 _QUIET: Final = 2 * timing.LOST_QUORUM
@@ -30,7 +31,7 @@ class CopySamples:
         self.earlier = CopySamples(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
         self.node_names = {node.peer_name: node.name for node in nodes}
         self.server_names = {node.name: node.peer_name for node in nodes}
-        self.healthy = {node.name for node in nodes if isinstance(node.health, Seen) and node.health.value.ok}
+        self.healthy = {node.name for node in nodes if is_healthy(node)}
 
     def comparison(self, stream: Stream) -> Comparison:
         """Return the comparison of a stream's copies."""
@@ -121,7 +122,7 @@ class CopySamples:
         found: dict[str, dict[str, dict[str, StreamState]]] = {}
         for node in self._cluster.nodes:
             by_account = found[node.name] = {}
-            for each in node.jetstream.value.streams if isinstance(node.jetstream, Seen) else ():
+            for each in reported_streams(node):
                 by_account.setdefault(each.account, {})[each.config.name] = each
         return found
 

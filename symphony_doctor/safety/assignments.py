@@ -13,10 +13,13 @@ from symphony_doctor.model.jetstream import Assignment, MetaStore
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.reported import is_healthy, meta_leader, meta_view, reported_streams
 from symphony_doctor.safety.node_store import (
     StreamKey,
+    assignments_in,
     changes_system_account,
     held_streams,
+    meta_logs,
     meta_store,
     will_be_clustered,
 )
@@ -35,18 +38,12 @@ class Assignments:
         Nodes with different identities have separate meta groups, and all are included. ``None`` if unknown.
         """
         newest: dict[str, MetaStore] = {}
-        for node in self._cluster.nodes:
-            store = meta_store(node)
-            if isinstance(store, Seen) and store.value.assignments is not None:
-                best = newest.setdefault(store.value.system_account, store.value)
-                if store.value.index > best.index:
-                    newest[store.value.system_account] = store.value
+        for _, store in meta_logs(self._cluster):
+            if store.index > newest.setdefault(store.system_account, store).index:
+                newest[store.system_account] = store
         if not newest and not self._all_answer and not self._all_begin_anew:
             return None
-        found = {
-            StreamKey(each.account, each.stream): each for store in newest.values() for each in store.assignments or ()
-        }
-        return found | self._live_assignments()
+        return assignments_in(*newest.values()) | self._live_assignments()
 
     @cached_property
     def _all_answer(self) -> bool:
@@ -63,24 +60,12 @@ class Assignments:
     @cached_property
     def is_complete(self) -> bool:
         """Tell whether all assignments are known. A disk that may be behind the leader is not enough."""
-        if self._all_answer:
-            return True
-        stores = [
-            node
-            for node in self._cluster.nodes
-            if isinstance(meta := meta_store(node), Seen) and meta.value.assignments is not None
-        ]
-        return any(node.is_up or not self._has_leader for node in stores)
+        return self._all_answer or any(node.is_up or not self._has_leader for node, _ in meta_logs(self._cluster))
 
     @cached_property
     def _disks_tell(self) -> bool:
         """Tell whether the streams of the meta group were read from the disk of a node that follows its leader."""
-        return any(
-            isinstance(meta := meta_store(node), Seen)
-            and meta.value.assignments is not None
-            and self._is_answering(node.name)
-            for node in self._cluster.nodes
-        )
+        return any(isinstance(node.jetstream, Seen) for node, _ in meta_logs(self._cluster))
 
     @cached_property
     def unassigned(self) -> Mapping[str, tuple[StreamKey, ...]]:
@@ -89,10 +74,6 @@ class Assignments:
         keys = {node.name: (key for key in self._unassigned_on(node) if key.name) for node in self._cluster.nodes}
         found = {name: tuple(sorted(each, key=astuple)) for name, each in keys.items()}
         return {name: streams for name, streams in found.items() if streams}
-
-    @cached_property
-    def _by_server_name(self) -> Mapping[str, Node]:
-        return {node.peer_name: node for node in self._cluster.nodes}
 
     @cached_property
     def _peers(self) -> Mapping[str, Node]:
@@ -105,15 +86,11 @@ class Assignments:
 
     def peer_name(self, peer: str) -> str:
         """Return the server name of a peer id, from the meta group or guessed from other names; else the id."""
-        replicas = (
-            replica
-            for node in self._cluster.nodes
-            if isinstance(node.jetstream, Seen) and node.jetstream.value.meta is not None
-            for replica in node.jetstream.value.meta.replicas
-            if replica.has_name and peer in {replica.peer, peer_id(replica.name)}
-        )
-        named = next(replicas, None)
-        return named.name if named is not None else name_of_peer(peer, self._by_server_name) or peer
+        for view in filter(None, map(meta_view, self._cluster.nodes)):
+            for replica in view.replicas:
+                if replica.has_name and peer in {replica.peer, peer_id(replica.name)}:
+                    return replica.name
+        return name_of_peer(peer, [node.peer_name for node in self._cluster.nodes]) or peer
 
     def peer(self, name: str) -> str:
         """Return the peer id of a node or a former peer. Any other name is treated as a peer id."""
@@ -133,7 +110,6 @@ class Assignments:
         """Tell whether the meta group has a leader and a quorum. A leader outlasts its quorum by some seconds."""
         quorum = quorum_of(self._cluster)
         up = [node for node in self._cluster.nodes if node.name in quorum.members and not node.is_down]
-        metas = (node.jetstream.value.meta for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
         # only the meta leader lists the streams of an account
         is_listed = any(
             state.replicas
@@ -141,7 +117,7 @@ class Assignments:
             if isinstance(each.streams, Seen)
             for state in each.streams.value
         )
-        return len(up) >= quorum.needed and (is_listed or any(meta is not None and meta.leader for meta in metas))
+        return len(up) >= quorum.needed and (is_listed or any(map(meta_leader, self._cluster.nodes)))
 
     def _live_assignments(self) -> dict[StreamKey, Assignment]:
         found: dict[StreamKey, Assignment] = {}
@@ -163,46 +139,36 @@ class Assignments:
             )
         return found
 
-    def _unassigned_on(self, node: Node) -> Iterator[StreamKey]:
+    def _unassigned_on(self, node: Node) -> list[StreamKey]:
         if not will_be_clustered(node, self._cluster):
-            return
-        is_settled = self._is_settled(node) and node.name not in self._new_meta_groups
-        served = [each for each in node.jetstream.get().streams if not each.raft_group] if is_settled else []
-        unloaded = self._unloaded_on(node) if is_settled else frozenset()
-        if is_settled and not served and not unloaded:
-            return  # nearly always
-        known = self.assignments
-        meta = meta_store(node)
-        if known is None:
-            return  # the state of the meta group is unreadable: unknown, not a loss
+            return []
         if node.name in self._new_meta_groups:
-            yield from held_streams(node)
-            return
-        if is_settled:
+            return [] if self.assignments is None else [*held_streams(node)]
+        # during recovery no stream has a Raft group yet
+        is_settled = bool(meta_leader(node)) and is_healthy(node)
+        stored = self._unloaded_on(node) if is_settled else self._unlogged_on(node)
+        suspects = [key for key in stored if not self._is_unknown_account(key.account)]
+        suspects += self._without_raft_group(node) if is_settled else ()
+        # if the state of the meta group is unreadable, that is unknown and not a loss
+        return [key for key in suspects if self.assignments is not None and key not in self.assignments]
+
+    def _without_raft_group(self, node: Node) -> Iterator[StreamKey]:
+        for each in node.jetstream.get().streams:
             # servers report no Raft group for a stream with one replica, assigned or not, so only the disks can decide
-            keys = (
-                StreamKey(each.account, each.config.name)
-                for each in served
-                if each.config.is_file and (each.config.num_replicas > 1 or self._disks_tell)
-            )
-            yield from (key for key in keys if key not in known)
-            yield from (key for key in unloaded if key not in known and not self._is_unknown_account(key.account))
-            return
-        before: set[StreamKey] = set()
-        if isinstance(meta, Seen):
-            if meta.value.assignments is None and meta.value.is_new:
-                pass
-            elif meta.value.assignments is None and not self.is_complete:
-                return
-            # a stream in this node's state but not in the newest one was deleted on purpose while the node was down
-            before = {StreamKey(each.account, each.stream) for each in meta.value.assignments or ()}
-        elif not meta.is_absence:
-            return
-        yield from (
-            key
-            for key in held_streams(node)
-            if key not in known and key not in before and not self._is_unknown_account(key.account)
-        )
+            if not each.raft_group and each.config.is_file and (each.config.num_replicas > 1 or self._disks_tell):
+                yield StreamKey(each.account, each.config.name)
+
+    def _unlogged_on(self, node: Node) -> frozenset[StreamKey]:
+        """Return the streams on a disk that its own state of the meta group lacks; none if that is unknown.
+
+        A stream in this state but not in the newest one was deleted on purpose while the node was down.
+        """
+        meta = meta_store(node)
+        if isinstance(meta, Missing):
+            return held_streams(node) if meta.is_absence else frozenset()
+        if meta.value.assignments is None and not meta.value.is_new and not self.is_complete:
+            return frozenset()
+        return held_streams(node) - assignments_in(meta.value).keys()
 
     def _unloaded_on(self, node: Node) -> frozenset[StreamKey]:
         """Return the streams on a disk whose account has no stream on any server, as when its JWT arrived late.
@@ -215,12 +181,7 @@ class Assignments:
 
     @cached_property
     def _served_accounts(self) -> frozenset[str]:
-        return frozenset(
-            each.account
-            for node in self._cluster.nodes
-            if isinstance(node.jetstream, Seen)
-            for each in node.jetstream.value.streams
-        )
+        return frozenset(each.account for node in self._cluster.nodes for each in reported_streams(node))
 
     def _is_unknown_account(self, account: str) -> bool:
         """Tell whether no node has the JWT of an account: a server neither loads nor deletes its streams."""
@@ -248,13 +209,3 @@ class Assignments:
         """Running nodes whose nats.config names another system account: a majority of them starts a new meta group."""
         found = frozenset(node.name for node in self._cluster.nodes if changes_system_account(node))
         return found if len(found) >= self._cluster.majority else frozenset()
-
-    def _is_settled(self, node: Node) -> bool:
-        """Tell whether a server is healthy and has a meta leader. During recovery no stream has a Raft group yet."""
-        return (
-            isinstance(node.jetstream, Seen)
-            and node.jetstream.value.meta is not None
-            and bool(node.jetstream.value.meta.leader)
-            and isinstance(node.health, Seen)
-            and node.health.value.ok
-        )

@@ -6,10 +6,12 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
-from symphony_doctor.model.jetstream import MetaStore, UnusedStore
+from symphony_doctor.model.jetstream import Assignment, MetaStore, UnusedStore
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.reported import is_healthy, reported_streams
 from symphony_doctor.safety.next_start import configured_system_account
 
 _CLUSTERED: Final = 2
@@ -18,7 +20,7 @@ _CLUSTERED: Final = 2
 _SEVERAL: Final = 2
 """The least number of missing streams that indicates a replaced store."""
 
-YOUNG: Final = 15.0
+YOUNG: Final = timing.NEW_STREAM + timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
 """Seconds after which a new stream has its leader, and its directories on all nodes."""
 
 
@@ -36,11 +38,9 @@ def held_streams(node: Node) -> frozenset[StreamKey]:
     """
     if isinstance(node.stream_directories, Seen) and store_change(node) is None and not is_elsewhere(node):
         return stream_directories(node)
-    if isinstance(node.jetstream, Seen):
-        return frozenset(
-            StreamKey(each.account, each.config.name) for each in node.jetstream.value.streams if each.config.is_file
-        )
-    return frozenset()
+    return frozenset(
+        StreamKey(each.account, each.config.name) for each in reported_streams(node) if each.config.is_file
+    )
 
 
 def stream_directories(node: Node) -> frozenset[StreamKey]:
@@ -62,7 +62,7 @@ def is_elsewhere(node: Node) -> bool:
     """
     if not isinstance(node.jetstream, Seen) or not isinstance(node.accounts, Seen) or node.jetstream.lacking:
         return False
-    if not node.jetstream.value.enabled or not isinstance(node.health, Seen) or not node.health.value.ok:
+    if not node.jetstream.value.enabled or not is_healthy(node):
         return False
     # a key without a name stands for streams that were not listed in time
     loaded = {key for key in stream_directories(node) if key.name and key.account in node.accounts.value}
@@ -137,7 +137,7 @@ def _stopped_change(node: Node) -> tuple[str, str] | None:
 
 def is_no_peer(node: Node) -> bool:
     """Tell whether a node's server is missing from the peers in the meta group state on its own disk."""
-    meta = node.store.value.meta if isinstance(node.store, Seen) else None
+    meta = meta_store(node)
     return isinstance(meta, Seen) and bool(meta.value.peers) and peer_id(node.peer_name) not in meta.value.peers
 
 
@@ -186,3 +186,14 @@ def meta_store(node: Node) -> Seen[MetaStore] | Missing:
     if isinstance(node.store, Missing):
         return node.store
     return node.store.value.meta
+
+
+def meta_logs(cluster: Cluster) -> list[tuple[Node, MetaStore]]:
+    """Return the nodes from whose disk the assignments of the meta group were read, each with that state."""
+    metas = ((node, meta_store(node)) for node in cluster.nodes)
+    return [(node, meta.value) for node, meta in metas if isinstance(meta, Seen) and meta.value.assignments is not None]
+
+
+def assignments_in(*metas: MetaStore) -> dict[StreamKey, Assignment]:
+    """Return the assignments in some states of the meta group."""
+    return {StreamKey(each.account, each.stream): each for meta in metas for each in meta.assignments or ()}

@@ -15,7 +15,8 @@ from symphony_doctor.model.jetstream import Assignment, Stream
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
-from symphony_doctor.safety.node_store import StreamKey, held_streams
+from symphony_doctor.model.reported import reported_consumers
+from symphony_doctor.safety.node_store import StreamKey, assignments_in, held_streams, meta_logs
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 
 
@@ -187,7 +188,7 @@ class Holdings:
             lacking = node.jetstream.lacking or node.jetstream.value.consumers_lacking
             if lacking is not None:
                 yield PossibleLoss(name, lacking)
-        elif not self._prediction.is_complete or self._log is None:
+        elif not self._prediction.is_complete or not meta_logs(self._cluster):
             what = f"whether {name} has the only copy of a stream or a consumer"
             yield PossibleLoss(name, Missing.of(Reason.UNKNOWN, detail=what))
 
@@ -201,7 +202,7 @@ class Holdings:
                     in_memory = logged.is_in_memory or assignment.storage != "file"
                     found[key, logged.name] = PlacedConsumer(key, logged.name, frozenset(logged.peers), in_memory)
         for node in self._cluster.nodes:
-            for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
+            for each in reported_consumers(node):
                 stream = self._cluster.stream(each.account, each.stream) if each.is_durable else None
                 # a server that has just started reports no followers, even if there are some
                 if stream is None or (each.num_replicas or stream.config.num_replicas) > 2:  # noqa: PLR2004
@@ -237,15 +238,10 @@ class Holdings:
         return frozenset(self._peer_ids[node.name] for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
 
     @cached_property
-    def _log(self) -> tuple[Assignment, ...] | None:
-        """The streams in the newest log of the meta group that could be read."""
-        metas = (node.store.value.meta for node in self._cluster.nodes if isinstance(node.store, Seen))
-        read = [each.value for each in metas if isinstance(each, Seen) and each.value.assignments is not None]
-        return max(read, key=lambda each: each.index).assignments if read else None
-
-    @cached_property
     def _logged(self) -> Mapping[StreamKey, Assignment]:
-        return {StreamKey(each.account, each.stream): each for each in self._log or ()}
+        """The streams in the newest log of the meta group that could be read."""
+        read = [meta for _, meta in meta_logs(self._cluster)]
+        return assignments_in(max(read, key=lambda each: each.index)) if read else {}
 
 
 def unknown_origin(mirror: Stream, node: str) -> PossibleLoss:

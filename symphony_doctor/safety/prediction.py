@@ -25,6 +25,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import Position, UnusedStore, unlisted_accounts
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.reported import leader_views
 from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.safety.node_store import (
     YOUNG,
@@ -365,15 +366,8 @@ class Prediction(WholeCopies):
         ended = max((log.last_at or 0.0 for log in node.log.value), default=0.0) if isinstance(node.log, Seen) else 0.0
         if ended:
             return self._cluster.observed_at - ended < seconds
-        unreachable = [
-            replica.active
-            for other in self._cluster.nodes
-            if isinstance(other.jetstream, Seen)
-            and (meta := other.jetstream.value.meta)
-            and meta.leader == other.peer_name
-            for replica in meta.replicas
-            if self.peer(name) in {replica.peer, peer_id(replica.name)}
-        ]
+        replicas = (each for view in leader_views(self._cluster) for each in view.replicas)
+        unreachable = (each.active for each in replicas if self.peer(name) in {each.peer, peer_id(each.name)})
         return max(unreachable, default=0.0) < seconds
 
     def _is_empty(self, node: Node) -> bool:

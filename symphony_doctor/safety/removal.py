@@ -18,6 +18,8 @@ from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.quorum import absent_members, has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.reported import leader_views, reported_consumers
+from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.ledger import Record
@@ -164,34 +166,20 @@ def plan_removal(
     server = node.peer_name if node is not None and isinstance(node.server_name, Seen) else name
     others = tuple(each for each in cluster.nodes if each is not node)
     peers = _peers(cluster)
-    if refusal := _obstacle(cluster, node, name, others, peers):
-        return refusal
     peer = name if name in peers else peer_id(server)
     is_up, is_peer = node is not None and node.is_up, peer in peers
-    if strangers := peers - {peer, *(peer_id(each.peer_name) for each in others)}:
-        return Refusal(
-            f"The meta group has {plural(len(strangers), 'peer')} without a running node "
-            f"({first_few(sorted(strangers), 3)}). Specify the server name or the id of the peer to remove"
-        )
-    if (is_up or is_peer) and len(others) < TOLERANT:
-        return Refusal(
-            f"{plural(len(others), 'node')} would remain, and the cluster would stop when one of them fails. Add a "
-            f"node first with `symphony-doctor join`. To replace a node that is down, use its option --replace {name}"
-        )
-    risks = (
-        lost_with(cluster, Operation.REMOVE, (node.name if node and node.directory else peer,))
-        if is_peer and not is_up
-        else ()
-    )
-    lost = tuple(each for each in risks if isinstance(each, OnlyCopy))
-    streams = _Streams(cluster, node, peer, len(others), has_access, is_peer=is_peer).plan(lost)
+    refusal = _obstacle(cluster, node, name, others, peers)
+    if refusal := refusal or _remainder_obstacle(name, others, peers - {peer}, shrinks=is_up or is_peer):
+        return refusal
+    read_name = node.name if node is not None and node.directory else ""
+    lost, doubts = _lost_with(cluster, read_name or peer) if is_peer and not is_up else ((), ())
+    streams = _Streams(cluster, node, peer, others, has_access, is_peer=is_peer).plan(lost)
     if isinstance(streams, Refusal):
         return streams
     found = frozenset((*addresses, *_addresses(others, node, name)))
-    routes = tuple((each.name, route) for each in others for route in _configured(each) if route in found)
-    running = {each.name for each in others if isinstance(each.server, Seen) and found & {*_running(each)}}
+    routes, unread, restarts = _routes_to(found, others)
     return Removal(
-        node=node.name if node is not None and node.directory else name,
+        node=read_name or name,
         server=server,
         peer=peer,
         is_up=is_up,
@@ -200,11 +188,43 @@ def plan_removal(
         addresses=tuple(sorted(found)),
         streams=streams,
         routes=routes,
-        unread=tuple(each.name for each in others if each.name in running and not isinstance(each.nats_config, Seen)),
-        restarts=tuple(each.name for each in others if each.name in running),
+        unread=unread,
+        restarts=restarts,
         lost=lost,
-        doubts=tuple(dict.fromkeys(each.missing.why for each in risks if isinstance(each, PossibleLoss))),
+        doubts=doubts,
     )
+
+
+def _remainder_obstacle(name: str, others: tuple[Node, ...], peers: frozenset[str], *, shrinks: bool) -> Refusal | None:
+    """Return why the nodes and ``peers`` that remain would not be a sound cluster."""
+    if strangers := peers - {peer_id(each.peer_name) for each in others}:
+        return Refusal(
+            f"The meta group has {plural(len(strangers), 'peer')} without a running node "
+            f"({first_few(sorted(strangers), 3)}). Specify the server name or the id of the peer to remove"
+        )
+    if shrinks and len(others) < TOLERANT:
+        return Refusal(
+            f"{plural(len(others), 'node')} would remain, and the cluster would stop when one of them fails. Add a "
+            f"node first with `symphony-doctor join`. To replace a node that is down, use its option --replace {name}"
+        )
+    return None
+
+
+def _lost_with(cluster: Cluster, name: str) -> tuple[tuple[OnlyCopy, ...], tuple[str, ...]]:
+    """Return the data that only a node or peer has, and the reasons why there may be more."""
+    risks = lost_with(cluster, Operation.REMOVE, (name,))
+    doubts = dict.fromkeys(each.missing.why for each in risks if isinstance(each, PossibleLoss))
+    return tuple(each for each in risks if isinstance(each, OnlyCopy)), tuple(doubts)
+
+
+def _routes_to(
+    addresses: frozenset[str], others: tuple[Node, ...]
+) -> tuple[tuple[tuple[str, str], ...], tuple[str, ...], tuple[str, ...]]:
+    """Return ``routes``, ``unread`` and ``restarts`` of a ``Removal``."""
+    routes = tuple((each.name, route) for each in others for route in _configured(each) if route in addresses)
+    running = [each for each in others if addresses.intersection(_running(each))]
+    unread = tuple(each.name for each in running if not isinstance(each.nats_config, Seen))
+    return routes, unread, tuple(each.name for each in running)
 
 
 def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Record]) -> tuple[str, ...]:
@@ -218,11 +238,9 @@ def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Reco
         return ()
     named = {(record.account, s.name, each.name) for record in records for s in record.streams for each in s.consumers}
     exposed = {(s.account, s.name) for s in removal.streams if s.treatment not in {Treatment.KEEP, Treatment.MOVE}}
-    states = (each.jetstream.value for each in cluster.nodes if isinstance(each.jetstream, Seen))
     return tuple(
         f"{each.stream} > {each.name}"
-        for state in states
-        for each in state.consumers
+        for each in reported_consumers(*cluster.nodes)
         if each.is_durable
         and (each.account, each.stream) in exposed
         and (each.account, each.stream, each.name) not in named
@@ -231,10 +249,8 @@ def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Reco
 
 def _peers(cluster: Cluster) -> frozenset[str]:
     """Return the ids of the meta group's peers as its leader reports them; none without a leader."""
-    for node in cluster.nodes:
-        view = node.jetstream.value.meta if isinstance(node.jetstream, Seen) else None
-        if view is not None and view.leader == node.peer_name:
-            return frozenset((peer_id(view.leader), *(each.peer or peer_id(each.name) for each in view.replicas)))
+    for view in leader_views(cluster):
+        return frozenset((peer_id(view.leader), *(each.peer or peer_id(each.name) for each in view.replicas)))
     return frozenset()
 
 
@@ -297,15 +313,14 @@ class _Streams:
         cluster: Cluster,
         node: Node | None,
         peer: str,
-        remaining: int,
+        others: tuple[Node, ...],
         has_access: Callable[[str], bool],
         *,
         is_peer: bool,
     ) -> None:
-        self._cluster, self._peer, self._remaining, self._has_access = cluster, peer, remaining, has_access
+        self._cluster, self._peer, self._remaining, self._has_access = cluster, peer, len(others), has_access
         self._is_up = node is not None and node.is_up and is_peer
         self._is_peer = is_peer
-        others = tuple(each for each in cluster.nodes if each is not node)
         # a node that is down would make the usage of every account unknown
         self._now = Room.of_cluster(cluster if self._is_up else replace(cluster, nodes=others))
         staying = {each.name for each in others}
@@ -318,10 +333,9 @@ class _Streams:
             ),
         )
         self._consumers: dict[Key, list[Consumer]] = {}
-        for each in cluster.nodes:
-            for consumer in each.jetstream.value.consumers if isinstance(each.jetstream, Seen) else ():
-                if consumer.is_durable:
-                    self._consumers.setdefault((consumer.account, consumer.stream), []).append(consumer)
+        for consumer in reported_consumers(*cluster.nodes):
+            if consumer.is_durable:
+                self._consumers.setdefault((consumer.account, consumer.stream), []).append(consumer)
 
     def plan(self, lost: Iterable[OnlyCopy]) -> tuple[StreamPlan, ...] | Refusal:
         """Return the plans of all streams, except those that only a node has that is down."""
@@ -356,7 +370,7 @@ class _Streams:
             treatment = Treatment.MOVE if had < TOLERANT and self._is_up else Treatment.REPLACE
         else:
             treatment = Treatment.REPLACE if stream.unplaced else Treatment.KEEP
-        is_interest = dict(stream.config.settings).get("retention") == '"interest"' or bool(mark and mark.is_held)
+        is_interest = setting(stream.config, "retention") == "interest" or bool(mark and mark.is_held)
         size = stream.state.stored_bytes if stream.state else 0
         name = stream.account_name or stream.account
         return StreamPlan(

@@ -16,10 +16,10 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Tier, Token
 from symphony_doctor.model.jetstream import Stream, reported_accounts
+from symphony_doctor.model.retention import number
 
 UNLIMITED: Final = -1
 _GLOBAL_ACCOUNT: Final = "$G"
-_MOST_DIGITS: Final = 19
 
 
 def is_about_room(path: tuple[str, ...]) -> bool:
@@ -233,7 +233,6 @@ def _stream(stream: Stream, names: Mapping[str, str]) -> StreamUse:
         nodes = {names.get(each, each) for each in (state.leader, *(replica.label for replica in state.replicas))}
     else:
         nodes = set(stream.listed_by or stream.assigned or stream.directories)
-    max_bytes = settings.get("max_bytes", "")
     return StreamUse(
         account=stream.account,
         name=stream.name,
@@ -241,7 +240,7 @@ def _stream(stream: Stream, names: Mapping[str, str]) -> StreamUse:
         nodes=tuple(sorted(nodes)),
         replicas=max(1, stream.config.num_replicas),
         is_file=stream.config.is_file,
-        max_bytes=int(max_bytes) if max_bytes.isdecimal() and len(max_bytes) <= _MOST_DIGITS else 0,
+        max_bytes=number(stream.config, "max_bytes"),
         tags=tuple(_text(value) for path, value in settings.items() if path.startswith("placement.tags.")),
         cluster=_text(settings.get("placement.cluster", '""')),
         consumers=state.consumers if state else 0,

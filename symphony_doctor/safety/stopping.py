@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.access import Means
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.mirroring import Refill
-from symphony_doctor.model.quorum import quorum_of
+from symphony_doctor.model.quorum import Quorum, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
+from symphony_doctor.model.reported import reported_consumers
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
@@ -99,53 +101,74 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     it.
     """
     nodes = tuple(dict.fromkeys(names))
-    quorum = quorum_of(cluster)
-    members = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members}
     prediction = Prediction(cluster)
     holdings = Holdings(cluster, prediction)
     streams = _Streams(cluster, nodes, holdings, is_preview=is_preview)
     risks = (*prediction.forecast(Operation.RESTART, nodes).risks, *holdings.lost_with(Operation.RESTART, nodes))
-    possible = (each for each in (*risks, *streams.possible_losses) if isinstance(each, PossibleLoss))
-    gone = {prediction.peer(node.name) for node in cluster.nodes if node.name in nodes and not node.is_down}
-    # without the system account, these reasons already contain the advice
-    unknown = tuple(_unknown(cluster, nodes))
-    explained = {name for name, _ in unknown}
-    unknown += tuple((each.node, each.missing.why) for each in possible if each.node not in explained)
-    if streams.doubtful:
-        unknown += (("", f"whether the replicas of {streams.doubtful} streams are in sync. Use --samples 2"),)
     running = [node for node in cluster.nodes if node.name in nodes and not node.is_down]
-    unknown += tuple((node.name, doubt) for node in running if (doubt := route_certificate_doubt(cluster, node)))
-    left = quorum.votes(members.difference(nodes), proven=True)
-    lost = len(quorum.removed) + len(quorum.remote) - len(quorum.remote_up)
-    absent = lost + sum(node.name in nodes or node.is_down for node in cluster.nodes)
-    return Stopping(
+    gone = {prediction.peer(node.name) for node in running}
+    quorum = quorum_of(cluster)
+    left, at_best = _peers_left(cluster, quorum, nodes)
+    found = Stopping(
         nodes=nodes,
         peers_left=left,
         peers_needed=quorum.needed,
         remote_peers=len(quorum.remote),
-        is_blind=left < quorum.needed <= quorum.size - absent,
+        is_blind=left < quorum.needed <= at_best,
         unavailable=tuple(streams.unavailable),
         weakened=streams.weakened,
         mirrors=streams.mirrors,
         consumers=tuple(sorted(_weak_consumers(cluster, streams.staying))),
         dangers=tuple(each for each in risks if isinstance(each, Loss)),
-        unknown=tuple(dict.fromkeys(unknown)),
-        down=tuple(node.name for node in cluster.nodes if node.is_down and node.name in nodes),
-        unstartable=tuple(node.name for node in running if cannot_start(node)),
-        refused=tuple((node.name, flaw) for node in running if (flaw := route_certificate_flaw(cluster, node))),
-        volatile=tuple(node.name for node in running if loses_data(node)),
-        loading=tuple(node.name for node in cluster.nodes if node.name in nodes and node.loading),
+        unknown=tuple(dict.fromkeys(_doubts(cluster, running, streams, risks))),
         lost=tuple(each for each in risks if isinstance(each, OnlyCopy)),
         stopped_consumers=tuple(each for each in holdings.consumers if each.peers & gone),
         needs_second_sample=streams.may_catch_up and isinstance(cluster.earlier, Missing),
     )
+    return _with_next_start(found, cluster, running)
+
+
+def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tuple[int, int]:
+    """Return how many peers of the meta group are known to stay up, and how many may."""
+    members = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members}
+    lost = len(quorum.removed) + len(quorum.remote) - len(quorum.remote_up)
+    absent = lost + sum(node.name in nodes or node.is_down for node in cluster.nodes)
+    return quorum.votes(members.difference(nodes), proven=True), quorum.size - absent
+
+
+def _with_next_start(found: Stopping, cluster: Cluster, running: list[Node]) -> Stopping:
+    """Add the nodes that are down already, and those that would not come back as they are."""
+    named = [node for node in cluster.nodes if node.name in found.nodes]
+    return replace(
+        found,
+        down=tuple(node.name for node in named if node.is_down),
+        loading=tuple(node.name for node in named if node.loading),
+        unstartable=tuple(node.name for node in running if cannot_start(node)),
+        refused=tuple((node.name, flaw) for node in running if (flaw := route_certificate_flaw(cluster, node))),
+        volatile=tuple(node.name for node in running if loses_data(node)),
+    )
+
+
+def _doubts(
+    cluster: Cluster, running: list[Node], streams: _Streams, risks: Iterable[Loss | OnlyCopy | PossibleLoss]
+) -> Iterator[tuple[str, str]]:
+    """Yield each reason why the prediction could be wrong, with the node concerned if there is one."""
+    # without the system account, these reasons already contain the advice
+    explained = dict(_unknown(cluster, streams.nodes))
+    yield from explained.items()
+    for each in (*risks, *streams.possible_losses):
+        if isinstance(each, PossibleLoss) and each.node not in explained:
+            yield each.node, each.missing.why
+    if streams.doubtful:
+        yield "", f"whether the replicas of {streams.doubtful} streams are in sync. Use --samples 2"
+    yield from ((node.name, doubt) for node in running if (doubt := route_certificate_doubt(cluster, node)))
 
 
 class _Streams:
     """The streams of a cluster, sorted by what the stop of some nodes does to them."""
 
     def __init__(self, cluster: Cluster, nodes: tuple[str, ...], holdings: Holdings, *, is_preview: bool) -> None:
-        self._nodes, self._origins = nodes, holdings.origins
+        self.nodes, self._origins = nodes, holdings.origins
         self._stopping = {node.peer_name for node in cluster.nodes if node.name in nodes and not node.is_down}
         self.staying = {node.peer_name for node in cluster.nodes if node.is_up and node.name not in nodes}
         self.unavailable: list[StoppedStream] = []
@@ -168,7 +191,7 @@ class _Streams:
         is_held = not stream.config.is_file and not group.members.isdisjoint(self._stopping)
         if is_held and len(up & group.in_sync - group.unseen) < needed <= left:
             what = f"without the system account, whether the replicas of memory stream {stream.name} are in sync"
-            self.possible_losses.append(PossibleLoss(self._nodes[0], Missing.of(Reason.UNKNOWN, detail=what)))
+            self.possible_losses.append(PossibleLoss(self.nodes[0], Missing.of(Reason.UNKNOWN, detail=what)))
         self._add(stream, at_best, group.size, tuple(each for each in group.behind if each.server in up))
 
     def _add(self, stream: Stream, left: int, size: int, behind: tuple[Shortfall, ...] = ()) -> None:
@@ -181,7 +204,7 @@ class _Streams:
             self.unavailable.append(StoppedStream(stream, left, needed, behind))
             return
         self.mirrors += 1
-        if refill is Refill.UNKNOWN and (holders := (stream.listed_by | stream.assigned).intersection(self._nodes)):
+        if refill is Refill.UNKNOWN and (holders := (stream.listed_by | stream.assigned).intersection(self.nodes)):
             self.possible_losses.append(unknown_origin(stream, min(holders)))
 
 
@@ -193,10 +216,9 @@ def _is_listed(cluster: Cluster) -> bool:
 def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
     """Yield the consumers that have an unreachable replica on a server other than those that would stop."""
     stopping_servers = {node.peer_name for node in cluster.nodes if node.is_up} - staying
-    for node in cluster.nodes:
-        for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
-            if set(each.unheard) - stopping_servers:
-                yield f"{each.stream} > {each.name}"
+    for each in reported_consumers(*cluster.nodes):
+        if set(each.unheard) - stopping_servers:
+            yield f"{each.stream} > {each.name}"
 
 
 def _unknown(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
