@@ -37,6 +37,7 @@ from symphony_doctor.api import (
     is_account_key,
     known,
 )
+from symphony_doctor.internal_api import with_condition
 
 from ..common.deletions import partial_deletions
 from ..common.ongoing_complaints import duration
@@ -394,7 +395,7 @@ def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> 
             for node, paths in held.items()
         ),
         remedies=(
-            replace(own, title=f"If another cluster uses the same directory: {own.title}"),
+            with_condition("If another cluster uses the same directory:", own),
             Remedy(
                 f"If no other cluster uses it, move these files aside on {listing(nodes)}. The accounts have no data",
                 _move_aside(held),

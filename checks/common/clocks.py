@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 from symphony_doctor.api import Cluster, Gap, Iterator, Missing, Node, Seen, State
+from symphony_doctor.internal_api import read_at
 
 
 def is_young(cluster: Cluster, name: str, seconds: float) -> bool:
@@ -15,7 +16,7 @@ def is_young(cluster: Cluster, name: str, seconds: float) -> bool:
         node is not None
         and isinstance(node.server, Seen)
         # a server whose clock is ahead is not young for ever
-        and abs(cluster.observed_at - node.server.value.started_at) < seconds
+        and abs(read_at(cluster, node.server) - node.server.value.started_at) < seconds
     )
 
 

@@ -20,6 +20,7 @@ from symphony_doctor.api import (
     Subject,
     known,
 )
+from symphony_doctor.internal_api import reported_at
 
 from ..remedies.commands import show
 from .retention import led_state
@@ -72,7 +73,7 @@ def reported_consumers(cluster: Cluster) -> Iterator[tuple[str, Consumer]]:
 
 def is_active(cluster: Cluster, consumer: Consumer) -> bool:
     """Tell whether a consumer is delivering messages, so that a second sample can show its progress."""
-    return cluster.observed_at - consumer.active_at <= _ACTIVE
+    return reported_at(cluster, consumer.leader) - consumer.active_at <= _ACTIVE
 
 
 def consumer_key(consumer: Consumer) -> tuple[str, str, str]:

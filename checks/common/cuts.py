@@ -10,10 +10,7 @@ from statistics import median
 
 from msgspec import Struct
 from symphony_doctor.api import ClientConnection, Ending
-
-_FIRST_PING = 2.0
-_PING_JITTER = 0.4
-"""A server sends its first ping 2 to 2.4 s after CONNECT (``setFirstPingTimer``). That restarts an idle timer."""
+from symphony_doctor.internal_api import timing
 
 _SHORTEST_IDLE = 3.0
 _SHORTEST_LIFETIME = 10.0
@@ -74,19 +71,23 @@ def _idle(
 
 def _follows_first_ping(group: list[ClientConnection], least: float) -> bool:
     """Tell whether the ends have the random delay of the server's first ping, which no timer of a client has."""
-    quiet = [each for each in group if each.lifetime - each.idle < _FIRST_PING]
+    quiet = [each for each in group if each.lifetime - each.idle < timing.FIRST_PING]
     if len(quiet) < least:
         return False
-    times = [each.lifetime - _FIRST_PING for each in quiet]
-    timeout = round(median(times) - _PING_JITTER / 2)
+    times = [each.lifetime - timing.FIRST_PING for each in quiet]
+    timeout = round(median(times) - timing.FIRST_PING_JITTER / 2)
     late = median(times) - timeout
     # 62 s is more likely a minute after the ping than the choice of a client
-    if timeout % _ROUND == 0 and timeout > 0 and 0 <= late <= 2 * _PING_JITTER:
+    if timeout % _ROUND == 0 and timeout > 0 and 0 <= late <= 2 * timing.FIRST_PING_JITTER:
         return True
     # a client's own timer starts at its last request
-    after_request = sorted(each.idle - _FIRST_PING - timeout for each in quiet)
+    after_request = sorted(each.idle - timing.FIRST_PING - timeout for each in quiet)
     is_scattered = after_request[-2] - after_request[0] >= _SAME_MOMENT and median(after_request) >= _SAME_MOMENT / 2
-    return is_scattered and 0 <= late <= _PING_JITTER + _SAME_MOMENT and max(times) - min(times) <= 2 * _PING_JITTER
+    return (
+        is_scattered
+        and 0 <= late <= timing.FIRST_PING_JITTER + _SAME_MOMENT
+        and max(times) - min(times) <= 2 * timing.FIRST_PING_JITTER
+    )
 
 
 def _follows_last_message(group: list[ClientConnection], seconds: float) -> bool:
@@ -178,4 +179,4 @@ def _age(connection: ClientConnection) -> float:
 
 def _silence(connection: ClientConnection) -> float:
     """Return the seconds since the last message, or since the first ping if that came later."""
-    return min(connection.idle, connection.lifetime - _FIRST_PING - _PING_JITTER / 2)
+    return min(connection.idle, connection.lifetime - timing.FIRST_PING - timing.FIRST_PING_JITTER / 2)

@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     State,
     known,
 )
+from symphony_doctor.internal_api import read_at, timing
 
 FEWEST = 3
 """Lines that make a complaint more than a coincidence."""
@@ -32,7 +33,6 @@ _SHORTEST_SILENCE = 30.0
 _LONGEST_SILENCE = 3600.0
 _LONGEST_COPY = 7 * 86_400.0
 _MISSED = 3
-_SAME_START = 5.0
 _POOL = 2
 _SETTLED = 5.0
 
@@ -67,7 +67,7 @@ def current_logs(cluster: Cluster) -> tuple[dict[str, Seen[tuple[Log, ...]]], tu
     for name, seen in found.items():
         current = tuple(log for log in seen.value if not _is_history(cluster, name, log))
         if current or not seen.value:
-            logs[name] = Seen(current, seen.where)
+            logs[name] = Seen(current, seen.where, read_at=seen.read_at)
         else:
             last = max(log.last_at or 0.0 for log in seen.value)
             end = f"{datetime.fromtimestamp(last, UTC):%Y-%m-%d %H:%M} UTC"
@@ -93,7 +93,7 @@ def recent_events(
     """
     for node, seen in sorted(logs.items()):
         for event in (event for log in seen.value for event in log.events if event.kind is kind and event.count):
-            if cluster.observed_at - (event.last_at or cluster.observed_at) <= seconds:
+            if not event.last_at or read_at(cluster, seen) - event.last_at <= seconds:
                 yield node, event
 
 
@@ -150,12 +150,12 @@ def _goes_on(log: Log, event: LogEvent, end: float | None, lasts: float, silent:
 
 
 def end_of(cluster: Cluster, node: Node, log: Log) -> float | None:
-    """Return until when the log is known to tell all: now, where it is of the server that runs, else its end.
+    """Return until when the log is known to be complete: until it was read if its server runs, else its end.
 
     It is that server's if it was read on its host, or if both started at the same moment.
     """
     if log.last_at is not None and (_is_of_server(node, log) or (log.is_original and node.is_up)):
-        return max(log.last_at, cluster.observed_at)
+        return max(log.last_at, read_at(cluster, node.log))
     return log.last_at
 
 
@@ -163,7 +163,7 @@ def _is_of_server(node: Node, log: Log) -> bool:
     return (
         log.started_at is not None
         and isinstance(node.server, Seen)
-        and abs(node.server.value.started_at - log.started_at) <= _SAME_START
+        and abs(node.server.value.started_at - log.started_at) <= timing.SAME_START
     )
 
 

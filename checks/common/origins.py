@@ -6,6 +6,7 @@ from functools import cache
 
 from msgspec import Struct
 from symphony_doctor.api import Because, Cluster, Iterator, Same, Severity, Stream, StreamState
+from symphony_doctor.internal_api import timing
 
 from .retention import setting
 from .subjects import stored_subjects, texts
@@ -36,8 +37,6 @@ DISCONNECTED = (
 )
 """Faults that disconnect a mirror or a source from its origin."""
 
-CLOCKS = 1.0
-"""Seconds by which the times of two servers can differ."""
 
 _DEEPEST = 4
 """Mirrors of mirrors that are followed; a configuration can have a circle."""
@@ -131,7 +130,7 @@ def is_replaced(mirror: StreamState, origin: StreamState) -> bool:
 
     The mirror then waits for the sequence after its last one, and reports no lag.
     """
-    created = origin.created_at - CLOCKS
+    created = origin.created_at - timing.CLOCK_TOLERANCE
     # an origin that was restored from a backup, or that is a mirror, has older messages itself
     is_older = origin.config.mirror is not None or 0 < origin.first_at < created
     return bool(mirror.messages) and 0 < mirror.first_at < created and not is_older

@@ -6,9 +6,6 @@ from symphony_doctor.api import Because, Cluster, JetStream, Same, Severity, Str
 
 from .wording import by_server_name, listing
 
-YOUNG = 5.0
-"""Seconds in which a new stream may be on its leader and not yet on every member."""
-
 EXPIRED = Because("ID006", Same.ACCOUNT, severity=Severity.ERROR)
 """An account whose JWT has expired: its streams cannot be changed, and a server that starts does not load them."""
 

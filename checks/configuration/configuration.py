@@ -42,7 +42,7 @@ from symphony_doctor.api import (
     on_each,
     path_argument,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import one_sample, with_condition
 
 from ..common.terminating import terminating
 from ..common.wording import DIVIDED, STORE_FAILS
@@ -145,7 +145,7 @@ def _without_files(node: Node, source: str) -> Finding:
         nats,
         title=f"{node.name} has neither symphony.config nor nats.config",
         evidence=(*symphony.evidence, *nats.evidence),
-        remedies=(replace(copy, title=f"If the machine of {node.name} is new: {copy.title}"), *nats.remedies),
+        remedies=(with_condition(f"If the machine of {node.name} is new:", copy), *nats.remedies),
     )
 
 

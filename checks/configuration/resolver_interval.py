@@ -18,13 +18,11 @@ from symphony_doctor.api import (
     check,
     groups,
 )
+from symphony_doctor.internal_api import timing
 
 from ..common.terminating import known_of_staying
 from ..common.wording import differing, listing
 from ..remedies.commands import configure
-
-_DEFAULT_INTERVAL = 60.0
-"""Seconds that the server takes where none is set (dirstore.go)."""
 
 
 @check(
@@ -52,7 +50,7 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
     configs, gaps = known_of_staying(cluster, lambda node: node.configured("resolver.type", "resolver.interval"))
     yield from gaps
     intervals = {
-        node: Seen(resolver.interval or _DEFAULT_INTERVAL, resolver.where)
+        node: Seen(resolver.interval or timing.RESOLVER_SYNC, resolver.where)
         for node, seen in configs.items()
         if (resolver := seen.value.resolver) is not None and resolver.kind == "full"
     }

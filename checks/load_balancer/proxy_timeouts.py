@@ -24,11 +24,9 @@ from symphony_doctor.api import (
     check,
     known,
 )
+from symphony_doctor.internal_api import timing
 
 from .common import SOURCE, PoolInFile, change, forwardings, pools_of, setting_of, unique_gaps
-
-_DEFAULT_PING = 120.0
-"""Seconds between the pings of a server, and of the usual client libraries."""
 
 _CONSEQUENCES = {
     Service.WEBSOCKET: "Browsers lose their connection and miss updates until they reconnect.",
@@ -76,7 +74,7 @@ def lb_idle_timeout(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _judge(cluster: Cluster, service: Service, placed: PoolInFile, forwarding: Forwarding) -> Iterator[Finding | Gap]:
     timeouts = forwarding.timeouts.get()
-    lifetimes = [each for each in timeouts if _is_lifetime(each) and each.seconds <= _DEFAULT_PING]
+    lifetimes = [each for each in timeouts if _is_lifetime(each) and each.seconds <= timing.PING]
     shortest = min(lifetimes or (each for each in timeouts if not _is_lifetime(each)), key=_seconds, default=None)
     if shortest is None:
         return
@@ -84,9 +82,9 @@ def _judge(cluster: Cluster, service: Service, placed: PoolInFile, forwarding: F
     has_own = service is Service.WEBSOCKET and any(_websocket_ping(node) for node in cluster.nodes)
     intervals, gaps = known(cluster, lambda node: _ping_interval(node, has_own=has_own))
     longest = max((each.value for each in intervals.values()), default=0.0)
-    is_certain = bool(lifetimes) or shortest.seconds <= min(longest, _DEFAULT_PING)
-    if not (is_certain or shortest.seconds <= longest or shortest.seconds < min(2 * longest, _DEFAULT_PING)):
-        yield from gaps if shortest.seconds <= _DEFAULT_PING else ()
+    is_certain = bool(lifetimes) or shortest.seconds <= min(longest, timing.PING)
+    if not (is_certain or shortest.seconds <= longest or shortest.seconds < min(2 * longest, timing.PING)):
+        yield from gaps if shortest.seconds <= timing.PING else ()
         return
     kind = "WebSocket" if service is Service.WEBSOCKET else "NATS"
     closes = f"{'closes' if is_certain else 'can close'} {'all' if lifetimes else 'idle'}"
@@ -146,7 +144,7 @@ def _ping_interval(node: Node, *, has_own: bool) -> Evidence[float]:
     if isinstance(config, Missing):
         return config
     setting = setting_of(node, "ping_interval")
-    return (_interval(setting.shown, setting.where) if setting else None) or Seen(_DEFAULT_PING, config.where)
+    return (_interval(setting.shown, setting.where) if setting else None) or Seen(timing.PING, config.where)
 
 
 def _websocket_ping(node: Node) -> Seen[float] | None:

@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
+from symphony_doctor.internal_api import timing
 
 from ..common.route_pools import RouteEnd, counted_routes, expected_connections, lacks_connections, route_ends
 from ..common.samples import seconds_between
@@ -31,9 +32,6 @@ from ..remedies.network import pings, port_probes
 
 _MESSAGE_OVERHEAD = 64
 """Bytes of subject and protocol that a message is assumed to have: ROUTEZ counts only payloads as sent."""
-
-_PING_SECONDS = 30
-"""How often a server pings a route. Values that differ sooner can be late answers from a pause of the network."""
 
 
 def _gaps(cluster: Cluster) -> Iterator[Gap]:
@@ -150,7 +148,7 @@ def route_slow(
         trips = {end.node.name: _round_trip(end.route) for end in pair}
         if min(trips.values()) > most_round_trip:
             expected = f"a round trip of at most {most_round_trip:g} s"
-            is_measured_twice = seconds_between(cluster) >= _PING_SECONDS and all(
+            is_measured_twice = seconds_between(cluster) >= timing.ROUTE_PING and all(
                 most_round_trip < before.get((end.node.name, end.route.remote_id), 0.0) != trips[end.node.name]
                 for end in pair
             )

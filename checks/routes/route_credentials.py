@@ -23,6 +23,7 @@ from symphony_doctor.api import (
     groups,
     known,
 )
+from symphony_doctor.internal_api import is_refused_login
 
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
 from ..common.route_targets import are_connected, is_connected, nodes_apart
@@ -30,8 +31,6 @@ from ..common.wording import comparable_secrets, listing, model_of, verb
 from ..remedies.commands import edit, with_action
 
 _SECRETS = frozenset({"user", "username", "password", "pass", "token"})
-_REFUSALS = ("Authorization Violation", "authentication error - User")
-"""Log lines at both ends of a route. Without a user, the second can come from TLS on one side only."""
 
 
 @check(
@@ -109,7 +108,7 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _logged(cluster: Cluster) -> Iterator[Finding]:
     """Report missing routes whose login is refused, according to a log."""
     every = complaints_of_missing_routes(cluster)
-    refused = [each for each in every if any(line in each.event.text for line in _REFUSALS)]
+    refused = [each for each in every if is_refused_login(each.event)]
     logging = sorted({each.node for each in refused})
     apart = nodes_apart(cluster, logging)
     if not apart:

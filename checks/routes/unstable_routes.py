@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     is_address,
     known,
 )
+from symphony_doctor.internal_api import read_at
 
 from ..common.clocks import last_start
 from ..common.ongoing_complaints import recent_events
@@ -92,7 +93,7 @@ def _peer(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
     routes = node.routes.value if isinstance(node.routes, Seen) else ()
     if not any(route.details for route in routes):
         return _configured_at(cluster, node, host)
-    since = cluster.observed_at - (event.last_at or 0.0) + _LOG_PRECISION
+    since = read_at(cluster, node.routes) - (event.last_at or 0.0) + _LOG_PRECISION
     renewed = (route for route in routes for each in route.details if each.host == host and each.age <= since)
     return next((route.remote_name for route in renewed), None)
 

@@ -25,6 +25,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
+from symphony_doctor.internal_api import reported_at, timing
 
 from ..common.consumers import (
     UNUSABLE,
@@ -59,8 +60,6 @@ from ..remedies.scaling import edit_stream
 
 _CAUSES = (*UNUSABLE, *AT_RISK)
 
-_QUIET = 2.0
-"""Seconds without a change after which the responses of several servers describe the same state."""
 
 _LEAST_EXPECTED = 10
 """Removed messages that a consumer with a filter probably selected, from which on it is reported."""
@@ -99,7 +98,7 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
         stream, state = own[0].stream, own[0].state
         # the hidden consumers of mirrors, and consumers without a leader, count too
         is_complete = not gaps and len(own) >= state.consumers
-        stuck = _stuck(own, before.get(key, ()), cluster.observed_at) if is_complete else 0
+        stuck = _stuck(own, before.get(key, ()), reported_at(cluster)) if is_complete else 0
         if giving_up := [each for each in own if _given_up(each) or (stuck and _hides_given_up(each))]:
             yield _given_up_finding(cluster, giving_up, stuck)
         elif stuck and _selects_part(own):
@@ -165,7 +164,7 @@ def _stuck(readers: Sequence[Reader], before: Sequence[Reader], now: float) -> i
     first = state.first_sequence
     if all(first <= each.state.last_sequence and _is_past(each, first) for each in (*readers, *before)):
         return max(1, surplus)
-    is_quiet = now - max(state.last_at, *(each.consumer.active_at for each in readers)) > _QUIET
+    is_quiet = now - max(state.last_at, *(each.consumer.active_at for each in readers)) > timing.REPLICATION
     contents = {(each.state.messages, each.state.last_sequence) for each in (*readers, *before)}
     return max(0, surplus) if is_quiet and len(contents) == 1 else 0
 

@@ -22,6 +22,7 @@ from symphony_doctor.api import (
     peer_id,
     plural,
 )
+from symphony_doctor.internal_api import reported_at
 
 from ..common.clocks import electing, is_young
 from ..common.consumers import (
@@ -87,7 +88,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
     for node, each in led_consumers(cluster):
         if each.is_paused or not each.waiting or not 0 < each.limit <= each.unacknowledged:
             continue
-        idle, before = cluster.observed_at - each.active_at, earlier.get(consumer_key(each))
+        idle, before = reported_at(cluster, node) - each.active_at, earlier.get(consumer_key(each))
         is_still = before is not None and each.limit >= least_limit and _position(before) == _position(each)
         if idle < idle_seconds and not is_still:
             continue
@@ -168,7 +169,7 @@ def consumer_unhealthy(
             leaderless.setdefault(consumer_key(each), {})[node] = each
             continue
         led.add(consumer_key(each))
-        idle = cluster.observed_at - each.active_at
+        idle = reported_at(cluster, node) - each.active_at
         has_room = not each.limit or each.unacknowledged < each.limit
         is_stuck = each.has_client and each.waiting and has_room and not each.is_paused and not each.has_conditions
         if each.unheard:
@@ -236,7 +237,7 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
     found: dict[tuple[str, str], list[tuple[str, Consumer]]] = {}
     young = {node.name for node in cluster.nodes if is_young(cluster, node.name, _STARTED)}
     for node, each in led_consumers(cluster):
-        if not each.has_client and node not in young and cluster.observed_at - each.active_at >= idle_seconds:
+        if not each.has_client and node not in young and reported_at(cluster, node) - each.active_at >= idle_seconds:
             found.setdefault((each.account, each.stream), []).append((node, each))
     for (account, stream), consumers in sorted(found.items()):
         # each new leader restarts the timer that removes an ephemeral one; older bundles do not tell them apart
@@ -291,7 +292,7 @@ def messages_redelivered(
     yield from consumer_gaps(cluster)
     earlier = earlier_deliveries(cluster)
     for node, each in led_consumers(cluster):
-        idle, before = cluster.observed_at - each.active_at, earlier.get(consumer_key(each))
+        idle, before = reported_at(cluster, node) - each.active_at, earlier.get(consumer_key(each))
         delivered, passed = progress(each.delivery, before)
         is_repeating = delivered - passed >= max(least_repeated, passed)
         if each.repeated >= least_repeated and idle <= recent_seconds:

@@ -25,8 +25,9 @@ from symphony_doctor.api import (
     preflight_scaling,
     quorum_of,
 )
+from symphony_doctor.internal_api import is_new, reported_at
 
-from ..common.streams import YOUNG, subject_of
+from ..common.streams import subject_of
 from ..common.wording import DIVIDED, DOWN, ISOLATED, listing, verb
 from ..remedies.scaling import add_missing_replicas
 
@@ -91,7 +92,7 @@ def _lacks_members(cluster: Cluster, stream: Stream) -> bool:
         state is not None
         and stream.unplaced > 0
         and stream.config.num_replicas <= cluster.size
-        and cluster.observed_at - state.created_at > YOUNG
+        and not is_new(state, reported_at(cluster, state.leader))
     )
 
 

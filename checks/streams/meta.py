@@ -29,6 +29,7 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
+from symphony_doctor.internal_api import timing
 
 from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
@@ -198,10 +199,6 @@ def _with_surplus_routes(cluster: Cluster) -> tuple[str, ...]:
     )
 
 
-_SILENT = 10.0
-"""Seconds after which the leader counts a peer as not heard (raft.go: lost quorum interval)."""
-
-
 @check(
     "JS007",
     name="meta-ghost-peer",
@@ -297,7 +294,7 @@ def _id(replica: Replica) -> str:
 
 def _is_silent(replica: Replica) -> bool:
     """Return whether the leader does not hear it; never connected since the leader started is active 0."""
-    return replica.offline or (not replica.current and (replica.active > _SILENT or replica.active == 0))
+    return replica.offline or (not replica.current and (replica.active > timing.LOST_QUORUM or replica.active == 0))
 
 
 def _state(replica: Replica) -> str:

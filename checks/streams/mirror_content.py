@@ -23,10 +23,11 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
+from symphony_doctor.internal_api import reported_at, timing
 
 from ..common.clocks import is_young
 from ..common.ongoing_complaints import duration
-from ..common.origins import CLOCKS, DISCONNECTED, Link, Links, is_replaced
+from ..common.origins import DISCONNECTED, Link, Links, is_replaced
 from ..common.retention import (
     LIMITS,
     NANOSECONDS,
@@ -47,8 +48,6 @@ from ..remedies.mirrors import accept_alike, copy_again, expire_alike, purge_rem
 _EXPIRY = 5.0
 """Seconds by which two streams with the same max_age can remove a message apart."""
 
-_HEARD = 3.0
-"""Seconds since the last contact within which an origin is connected: it sends a heartbeat every second."""
 
 _BUCKETS = ("KV_", "OBJ_")
 
@@ -107,7 +106,7 @@ class _Comparison:
     def __init__(self, cluster: Cluster, behind_seconds: float, young_seconds: float) -> None:
         self.links = Links(cluster)
         self._cluster = cluster
-        self._now = cluster.observed_at
+        self._now = reported_at(cluster)
         self._nodes = by_server_name(cluster)
         self._before = states_before(cluster)
         self._behind_seconds = behind_seconds
@@ -135,13 +134,13 @@ class _Comparison:
         if before is not None:
             return origin.last_sequence < min(before.last_sequence, own.last_sequence) and not link.has_start
         # a message that was written between the two responses is newer than the origin's last one
-        is_in_transit = origin.last_at <= own.last_at > self._now - _HEARD
+        is_in_transit = origin.last_at <= own.last_at > self._now - timing.SOURCE_CONTACT
         return origin.last_sequence < own.last_sequence and not link.has_start and not is_in_transit
 
     def _surplus(self, one: StreamState, other: StreamState) -> int:
         """Return the least number of messages that one stream has, and that the other has removed or skipped."""
         age = limit(one.config, "max_age")
-        now = max(self._now, one.last_at, other.last_at)
+        now = max(self._cluster.observed_at, one.last_at, other.last_at)
         if age <= limit(other.config, "max_age") and one.first_at + age / NANOSECONDS < now + _EXPIRY:
             return 0
         if one.last_sequence < other.last_sequence and _can_shrink(other):
@@ -150,7 +149,12 @@ class _Comparison:
 
     def _is_stalled(self, link: Link, own: StreamState, origin: StreamState) -> bool:
         upstream = next((each for each in own.upstreams if each.name == link.origin.name), None)
-        if upstream is None or upstream.error or not 0 <= upstream.active <= _HEARD or not origin.messages:
+        if (
+            upstream is None
+            or upstream.error
+            or not 0 <= upstream.active <= timing.SOURCE_CONTACT
+            or not origin.messages
+        ):
             return False  # JS008 reports a lost connection
         if link.is_mirror:
             behind = origin.last_sequence - own.last_sequence
@@ -267,7 +271,10 @@ class _Comparison:
 
 def _outlives(own: StreamState, origin: StreamState) -> bool:
     """Tell whether a stream with sources has stored nothing since its origin was created again."""
-    return 0 < own.last_at < origin.created_at - CLOCKS < origin.first_at and own.created_at < origin.created_at
+    return (
+        0 < own.last_at < origin.created_at - timing.CLOCK_TOLERANCE < origin.first_at
+        and own.created_at < origin.created_at
+    )
 
 
 def _can_shrink(state: StreamState) -> bool:

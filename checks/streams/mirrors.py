@@ -27,6 +27,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
+from symphony_doctor.internal_api import read_at
 
 from ..common.origins import DISCONNECTED, Link, Links, is_replaced
 from ..common.retention import led_state
@@ -91,7 +92,7 @@ def mirror_unhealthy(
             continue
         node = nodes[state.leader].name
         started = servers[node].value if node in servers else None
-        young = cluster.observed_at - _since(started, state) < young_seconds
+        young = read_at(cluster, nodes[state.leader].jetstream) - _since(started, state) < young_seconds
         then = states.get((stream.account, stream.name))
         faults: dict[str, _Fault] = {}
         for upstream in state.upstreams:

@@ -30,18 +30,16 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
+from symphony_doctor.internal_api import is_new, read_at, reported_at, timing
 
 from ..common.clocks import is_young
 from ..common.samples import is_catching_up, replica_before, seconds_between, states_before, trend
-from ..common.streams import STORED, YOUNG, subject_of
+from ..common.streams import STORED, subject_of
 from ..common.wording import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, by_server_name, listing, verb
 from ..remedies.commands import restart, show
 from ..remedies.replicas import refill
 from ..remedies.scaling import resubmit
 from ..remedies.starting import bring_up
-
-_SILENT = 10.0
-"""Seconds after which a leader counts a replica as not heard (raft.go: lost quorum interval)."""
 
 
 class _Fault(Struct, frozen=True):
@@ -107,22 +105,22 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
         state = stream.state
         if state is None or not stream.by_leader:
             continue
-        young = cluster.observed_at - state.created_at < YOUNG
-        elected = state.led_since > 0.0 and abs(cluster.observed_at - state.led_since) < YOUNG
         before = states.get((stream.account, stream.name))
         faults: dict[str, _Fault] = {}
         for replica in state.replicas:
             node = nodes.get(replica.name) if replica.has_name else peers.get(replica.peer)
             fault = _replica_fault(replica, most_lag, replica_before(before, replica), seconds)
             if fault is not None and replica.active == 0 and not replica.offline:
-                started = node is not None and is_young(cluster, node.name, _SILENT)
+                started = node is not None and is_young(cluster, node.name, timing.LOST_QUORUM)
+                elected = abs(reported_at(cluster, state.leader) - state.led_since) < timing.NEW_STREAM
                 if elected or started:
                     fault = None  # its leader leads since a moment, or it is there since one: nothing was heard yet
-            if node is not None and node.name in reported and node.name not in stream.listed_by and not young:
+            if node is not None and node.name in reported and node.name not in stream.listed_by:
                 accounts = reported[node.name]
                 # the answer of its server may have broken off before that account
                 is_reported = accounts is None or stream.account in accounts
-                if is_reported and (stream.account, stream.name) not in listed(node.name):
+                is_due = not is_new(state, read_at(cluster, node.jetstream))
+                if is_reported and is_due and (stream.account, stream.name) not in listed(node.name):
                     fault = _Fault("assigned but missing on the server", absent=True)
             if fault is not None:
                 faults[node.name if node is not None else replica.label] = fault
@@ -178,7 +176,7 @@ def _replica_fault(replica: Replica, most_lag: int, before: Replica | None, seco
         return _Fault("offline")
     if replica.current:
         return None
-    if replica.active > _SILENT:
+    if replica.active > timing.LOST_QUORUM:
         return _Fault(f"unreachable for {replica.active:.0f} s")
     if replica.active == 0:
         return _Fault(f"never connected, {plural(replica.lag, 'operation')} behind")

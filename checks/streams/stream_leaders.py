@@ -20,10 +20,11 @@ from symphony_doctor.api import (
     known,
     plural,
 )
+from symphony_doctor.internal_api import is_new, reported_at
 
 from ..common.clocks import electing
 from ..common.samples import seconds_between
-from ..common.streams import YOUNG, subject_of
+from ..common.streams import subject_of
 from ..common.wording import (
     DIVIDED,
     ISOLATED,
@@ -108,8 +109,8 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
 def _is_being_created(cluster: Cluster, stream: Stream) -> bool:
     """Return whether a stream is in its first election, which every node can take part in."""
     state = stream.state
-    is_new = state is not None and not state.last_sequence and cluster.observed_at - state.created_at < YOUNG
-    return is_new and not any(node.is_down for node in cluster.nodes)
+    is_first = state is not None and not state.last_sequence and is_new(state, reported_at(cluster))
+    return is_first and not any(node.is_down for node in cluster.nodes)
 
 
 @check(

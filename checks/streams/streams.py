@@ -27,9 +27,9 @@ from symphony_doctor.api import (
     replicas_wanted,
     unlisted_accounts,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import is_new, one_sample, read_at, with_condition
 
-from ..common.streams import EXPIRED, STORED, YOUNG, members_of, subject_of
+from ..common.streams import EXPIRED, STORED, members_of, subject_of
 from ..common.wording import (
     AT_RISK,
     DIVIDED,
@@ -110,7 +110,7 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
         if awaited:
             is_up = f"{listing(awaited)} {verb(len(awaited), 'is', 'are')} up"
             condition = is_up if down.issuperset(awaited) else f"JetStream runs on {listing(awaited)}"
-            scale = replace(scale, title=f"Wait until {condition}. {scale.title}")
+            scale = with_condition(f"Wait until {condition}.", scale)
         yield Finding(
             title=f"Stream {stream.name} has {plural(had, 'replica')}; expected {wanted}",
             detail=detail,
@@ -179,6 +179,7 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     unlisted = {
         node.name: accounts for node in cluster.nodes if (accounts := unlisted_accounts(node.stream_directories))
     }
+    listed_at = {node.name: read_at(cluster, node.stream_directories) for node in cluster.nodes}
     led = _led_without_files(cluster)
     has_log = any(stream.assigned for stream in cluster.streams)
     every_led = frozenset[StreamKey]().union(*led.values())
@@ -190,11 +191,10 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         is_unassigned = has_log and not stream.assigned and stream.state is None
         if not stream.config.is_file or (stream.config.num_replicas == 1 and not is_led) or is_unassigned:
             continue
-        if stream.state is not None and cluster.observed_at - stream.state.created_at < YOUNG:
-            continue  # the directories were listed before it was there
         listing_nodes = listed.difference(node for node, accounts in unlisted.items() if stream.account in accounts)
         expected = _expected_directories(cluster, stream, listing_nodes)
-        lacking = tuple(sorted((expected & listing_nodes) - stream.directories))
+        absent = (expected & listing_nodes) - stream.directories
+        lacking = tuple(name for name in sorted(absent) if not is_new(stream.state, listed_at[name]))
         if not lacking:
             continue
         yield Finding(
@@ -236,7 +236,7 @@ def _led_without_files(cluster: Cluster) -> Mapping[str, frozenset[StreamKey]]:
             and leader.name not in stream.directories
             and isinstance(leader.stream_directories, Seen)
             and stream.account not in unlisted_accounts(leader.stream_directories)
-            and cluster.observed_at - stream.state.created_at >= YOUNG
+            and not is_new(stream.state, read_at(cluster, leader.stream_directories))
         ):
             found.setdefault(leader.name, set()).add(StreamKey(stream.account, stream.name))
     return {name: frozenset(streams) for name, streams in found.items()}

@@ -47,7 +47,7 @@ def unread_logs(given: Iterable[GivenLog]) -> tuple[str, ...]:
 def _both(own: Evidence[tuple[Log, ...]], given: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
     """Add a log that was given to those there are; one that was asked for and cannot be read is missed."""
     if isinstance(given, Seen) and isinstance(own, Seen):
-        return Seen((*own.value, *given.value), f"{own.where}, {given.where}")
+        return Seen((*own.value, *given.value), f"{own.where}, {given.where}", read_at=own.read_at)
     return given
 
 
@@ -65,14 +65,14 @@ def _placed(nodes: tuple[Node, ...], given: GivenLog) -> dict[str, Evidence[tupl
         return {node.name: replace(given.logs, where=f"--log {given.path}")}
     logs = given.logs.value
     if given.given_name is not None and node is not None:
-        return {node.name: Seen((_one_of(logs, node, given.path),), given.path)}
+        return {node.name: Seen((_one_of(logs, node, given.path),), given.path, read_at=given.logs.read_at)}
     placed: dict[str, Evidence[tuple[Log, ...]]] = {}
     for log in logs:
         owners = [each for each in nodes if _names(each) & _named_in(log)]
         if len(owners) == 1 and owners[0].name not in placed:
-            placed[owners[0].name] = Seen((log,), given.path)
+            placed[owners[0].name] = Seen((log,), given.path, read_at=given.logs.read_at)
     if not placed and node is not None:
-        return {node.name: Seen((_one_of(logs, node, given.path),), given.path)}
+        return {node.name: Seen((_one_of(logs, node, given.path),), given.path, read_at=given.logs.read_at)}
     if not placed:
         raise UsageError(f"--log: {_why_unplaced(nodes, given.path, logs)}")
     return placed

@@ -391,9 +391,9 @@ def _with(node: Node, answered: ServerAnswers) -> Node:
         )
         if getattr(answered, name) != NOT_ASKED and not isinstance(getattr(node, name), Seen)
     }  # fmt: skip
-    if isinstance(answered.routes, Seen) and node.routes.where == "STATZ":
+    if isinstance(answered.routes, Seen) and (isinstance(node.routes, Missing) or node.routes.is_inferred):
         # responses to a ping show only that a route exists
-        changes["routes"] = answered.routes
+        changes["routes"] = replace(answered.routes, is_inferred=isinstance(answered.ping, Seen))
     changes["certificates"] = Seen((*evidence_of(node), *answered.certificates), "")
     known_from = node.known_from
     if answered.server_name is not None and "nats" not in known_from:

@@ -15,12 +15,12 @@ from symphony_doctor.bundles.codec import CodecError, codec
 from symphony_doctor.bundles.files import BundleFile
 from symphony_doctor.bundles.json_stream import JsonStream, PieceError
 
-SCHEMA: Final = 5
+SCHEMA: Final = 6
 """The version of manifest and snapshot; a bundle with a greater one is of a newer doctor.
 
 1: the first; 2: an earlier sample in the snapshot, the servers' own answers, what was masked and where; 3: streams that
-are set alike are written together; 4: missing evidence has a reason instead of a sentence. One of each is in
-``fixtures/bundles`` and is still diagnosed.
+are set alike are written together; 4: missing evidence has a reason instead of a sentence; 6: evidence has the time
+at which it was read. One of each is in ``fixtures/bundles`` and is still diagnosed.
 """
 
 KIND: Final = "symphony-doctor/bundle"

@@ -136,7 +136,7 @@ def _coverage(node: Node) -> NodeCoverage:
     for name, kinds in _SOURCES:
         evidence = [getattr(node, kind) for kind in kinds]
         # an ordinary account sees routes, too
-        if any(isinstance(each, Seen) and (each.where != "STATZ" or each is node.ping) for each in evidence):
+        if any(isinstance(each, Seen) and not each.is_inferred for each in evidence):
             sources.append(name)
         for each in evidence:
             if isinstance(each, Missing) and each.state not in {State.NOT_ASKED, State.ABSENT}:

@@ -50,8 +50,8 @@ class Gating:
         if any(each.operation is Operation.STOP for each in steps):
             # the other steps rely on the stop
             return Remedy(f"{refusal}. Then run symphony-doctor again", (), refused_action=remedy.action or PROCEDURE)
-        is_edit = remedy.without_restart and remedy.title.startswith(remedy.without_restart)
-        title = f"{remedy.without_restart}. {refusal}" if is_edit else f"{refusal}. Then: {remedy.title}"
+        edit = remedy.without_restart
+        title = f"{edit}. {refusal}" if edit else f"{refusal}. Then: {remedy.title}"
         return replace(remedy, title=title, procedure=steps)
 
     def steps(self, steps: Iterable[AnyStep], repaired: Collection[Ground] = ()) -> tuple[AnyStep, ...]:

@@ -8,13 +8,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log import Log, LogEvent, LogKind
 from symphony_doctor.model.overview import Moment, MomentKind
-
-_SAME_START: Final = 5.0
-"""Seconds within which the start in a log and that in VARZ are the same."""
 
 _POOL: Final = 2
 """Routes that make a pool: one alone may be refused yet."""
@@ -33,9 +31,9 @@ def _of_node(node: Node) -> Iterator[Moment]:
     if isinstance(node.server, Seen):
         where, server = node.server.where, node.server.value
         starts = [log.started_at for log in logs if log.started_at is not None]
-        if not any(abs(each - server.started_at) <= _SAME_START for each in starts):
+        if not any(abs(each - server.started_at) <= timing.SAME_START for each in starts):
             yield _moment(node.name, MomentKind.STARTED, server.started_at, where)
-        if server.config_loaded_at - server.started_at > _SAME_START:
+        if server.config_loaded_at - server.started_at > timing.SAME_START:
             yield _moment(node.name, MomentKind.RELOADED, server.config_loaded_at, where)
 
 

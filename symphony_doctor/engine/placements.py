@@ -8,6 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.model import timing
+from symphony_doctor.model.ages import is_new, read_at
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import (
@@ -21,12 +23,6 @@ from symphony_doctor.model.jetstream import (
 from symphony_doctor.model.overview import Copy, CopyState, Placement
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.prediction import Prediction
-
-_SILENT: Final = 10.0
-"""Seconds after which a leader counts a replica as not heard (raft.go: lost quorum interval)."""
-
-_YOUNG: Final = 5.0
-"""Seconds in which a new stream may be on its leader and not yet on every member."""
 
 _NEEDS_SERVER: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING, CopyState.HELD})
 """What a copy is no more once its server is down: a leader learns of that later than the doctor."""
@@ -109,12 +105,12 @@ class _Places:
                 elsewhere.append(replica.label)
             else:
                 found[name] = self._copy(replica)
-        young = self._cluster.observed_at - state.created_at < _YOUNG
         copies = []
         for node in self._cluster.nodes:
             copy = found.get(node.name, _PLAIN[CopyState.NONE])
-            if copy.state is not CopyState.NONE and not young and self._lacks(node, stream):
-                copy = _PLAIN[CopyState.ABSENT]
+            if copy.state is not CopyState.NONE and self._lacks(node, stream):
+                at = min(read_at(self._cluster, each) for each in (node.jetstream, node.stream_directories))
+                copy = copy if is_new(state, at) else _PLAIN[CopyState.ABSENT]
             copies.append(copy)
         reached = self._reached(copies)
         return self._alike.setdefault(reached, reached), tuple(elsewhere)
@@ -122,7 +118,7 @@ class _Places:
     def _copy(self, replica: Replica) -> Copy:
         # never heard is 0
         heard_at = self._cluster.observed_at - replica.active if replica.active > 0 else None
-        if replica.offline or (not replica.current and (replica.active > _SILENT or heard_at is None)):
+        if replica.offline or (not replica.current and (replica.active > timing.LOST_QUORUM or heard_at is None)):
             return Copy(CopyState.OFFLINE, replica.lag, heard_at)
         return _PLAIN[CopyState.REPLICA] if replica.current else Copy(CopyState.LAGGING, replica.lag)
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.engine.gating import COMING_BACK, Gating
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copies import Copies
-from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.finding import Remedy, Risk, with_condition
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.safety.prediction import Loss, Prediction
 from symphony_doctor.safety.refusal import condition, copy_condition, copy_refusal, operations, refusal
@@ -52,8 +52,7 @@ def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
         return Remedy(copy_refusal(cost), (), refused_action=remedy.action)
     # a destructive procedure needs a confirmation by name; an action would set its own risk
     return replace(
-        remedy,
-        title=f"{copy_condition(cost)} Then: {remedy.title}",
+        with_condition(f"{copy_condition(cost)} Then:", remedy),
         risk=Risk.DESTRUCTIVE,
         action=None,
         parameters=(),
@@ -70,5 +69,5 @@ def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, st
             code = procedures.get(name) or procedures.get(loss.node)
             return Remedy(refusal(operation, replace(loss, node=name), code), (), refused_action=remedy.action)
         if loss is not None:
-            return replace(remedy, title=f"{condition(operation, forecast)} Then: {remedy.title}")
+            return with_condition(f"{condition(operation, forecast)} Then:", remedy)
     return remedy

@@ -32,6 +32,24 @@ class Seen(Struct, Generic[T_co], frozen=True):
     value: T_co
     where: str
     lacking: Missing | None = None
+    read_at: float | None = None
+    """when a response, a log or the stream directories were read, in Unix seconds; ``None`` in older bundles"""
+    is_inferred: bool = False
+    """no source reports the value: it follows from other responses, and has no details"""
+
+    def __eq__(self, other: object) -> bool:
+        """Compare without the time, because checks compare the evidence of nodes and of samples."""
+        return isinstance(other, Seen) and self._content == other._content
+
+    __ne__ = object.__ne__
+
+    def __hash__(self) -> int:
+        """Hash what is compared."""
+        return hash(self._content)
+
+    @property
+    def _content(self) -> tuple[object, ...]:
+        return self.value, self.where, self.lacking
 
     def get(self) -> T_co:
         """Return the value."""

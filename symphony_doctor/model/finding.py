@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import IntEnum, StrEnum
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.blocks import Block, blocks_of
 from symphony_doctor.model.command import Command, lines_by_node, paste_lines, shell_line
@@ -110,6 +111,12 @@ class Remedy(Struct, frozen=True):
         if len(printed) < len(self.commands):
             raise TypeError("the steps are not rendered yet: run the check with symphony_doctor.testing.judge")
         return printed
+
+
+def with_condition(words: str, remedy: Remedy) -> Remedy:
+    """Put words before the title of a remedy, also where it is shown without its restart."""
+    short = remedy.without_restart and f"{words} {remedy.without_restart}"
+    return replace(remedy, title=f"{words} {remedy.title}", without_restart=short)
 
 
 class Finding(Struct, frozen=True):

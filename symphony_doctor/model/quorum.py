@@ -7,13 +7,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaPeer, MetaView
 from symphony_doctor.model.raft import name_of_peer, peer_id
-
-_LOST_QUORUM = 10.0
-"""Seconds without a response after which a leader no longer counts a peer (nats-server, raft.go)."""
 
 
 class Quorum(Struct, frozen=True):
@@ -91,7 +89,7 @@ def _active(view: MetaView, *, is_leader: bool) -> frozenset[str]:
     return frozenset(
         each.peer or peer_id(each.name)
         for each in view.replicas
-        if each.has_name and not each.offline and (not is_leader or 0 < each.active <= _LOST_QUORUM)
+        if each.has_name and not each.offline and (not is_leader or 0 < each.active <= timing.LOST_QUORUM)
     )
 
 

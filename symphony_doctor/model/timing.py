@@ -36,7 +36,8 @@ RESTORE_STALLED: Final = 5.0
 PING: Final = 120.0
 """Between two pings to a client, by default (const.go, DEFAULT_PING_INTERVAL)."""
 FIRST_PING: Final = 2.0
-"""From CONNECT to the first ping, plus up to a fifth at random (server.go, firstClientPingInterval)."""
+FIRST_PING_JITTER: Final = FIRST_PING / 5
+"""From CONNECT to the first ping, and the most that is added at random (server.go, firstClientPingInterval)."""
 ROUTE_PING: Final = 30.0
 """At most between two pings on a route (route.go, defaultRouteMaxPingInterval)."""
 RESOLVER_SYNC: Final = 60.0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Callable
 
 from symphony_doctor.formats import symphony_info
@@ -60,7 +61,7 @@ async def ask(
         *(greet_advertised(Address(*each), address, known, deadline) for each in symphony_info.nats_addresses(body))
     )
     ui = Ui(address.text, refused=False, answers=answers, version=version, advertised=tuple(advertised))
-    return Seen(ui, address.text)
+    return Seen(ui, address.text, read_at=time.time())
 
 
 async def ask_peer(

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from symphony_doctor.formats.logs.complaints import LEVEL_FRAGMENTS
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.log import FatalReason, LogKind
+from symphony_doctor.model.log import FatalReason, LogEvent, LogKind
 
 
 class LineKind(StrEnum):
@@ -201,6 +201,11 @@ STORE_REASONS: Final = frozenset(
 )
 """Reasons why a server that runs cannot use its store."""
 _OF_STORE: Final = lazy_pattern(r"JetStream|RAFT \[|[Ff]ilestore|_js_|/jetstream/")
+
+
+def is_refused_login(event: LogEvent) -> bool:
+    """Tell whether a route error is about a user or password. One without a user can come from TLS on one side only."""
+    return "Authorization Violation" in event.text or "authentication error - User" in event.text
 
 
 def store_reason(message: str) -> FatalReason | None:

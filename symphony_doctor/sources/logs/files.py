@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import UTC
@@ -224,7 +225,7 @@ def _digest(
     def new() -> LogDigest:
         return LogDigest(str(path), mask, mixed=mixed, only_history=since is not None)
 
-    digest = new()
+    digest, read_at = new(), time.time()
     if not _fed(digest, parts, deadline, spare=deadline.remaining / 2, utc=utc):
         # half of the time is over, and what counts comes last: the end alone, then
         digest, truncated = new(), True
@@ -239,7 +240,7 @@ def _digest(
             "or `docker compose logs -t`"
         )
         return Missing.of(Reason.INVALID, str(path), why)
-    return Seen(logs, str(path))
+    return Seen(logs, str(path), read_at=read_at)
 
 
 def _fed(digest: LogDigest, parts: list[LogPart], deadline: Deadline, *, spare: float, utc: bool) -> bool:

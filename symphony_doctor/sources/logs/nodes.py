@@ -109,7 +109,7 @@ def _joined(file: Evidence[tuple[Log, ...]], journal: Evidence[tuple[Log, ...]])
     # the start and the stop of the server are in its own file
     stopped = all(log.stopped for log in file.value)
     entries = (log if log.started_at is not None else replace(log, stopped=stopped) for log in journal.value)
-    return Seen((*file.value, *entries), f"{file.where}, {journal.where}")
+    return Seen((*file.value, *entries), f"{file.where}, {journal.where}", read_at=file.read_at)
 
 
 def _as_original(logs: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:

@@ -111,7 +111,9 @@ async def _list_streams(
         unanswered += page.missing or ()
         offset += page.limit
         if page.limit <= 0 or offset >= page.total:
-            return StreamListing(connection.account, Seen(tuple(streams), "STREAM.LIST"), tuple(unanswered))
+            return StreamListing(
+                connection.account, Seen(tuple(streams), "STREAM.LIST", read_at=time.time()), tuple(unanswered)
+            )
 
 
 async def _page(connection: Connection, offset: int, deadline: Deadline) -> jsz.StreamList | Missing | None:
@@ -142,7 +144,7 @@ async def _ping(connections: Iterable[Connection], seconds: float) -> list[Serve
     answers = []
     for key, ping in pings.items():
         found = seen.get(key, {})
-        answer = ServerAnswers("", ping=Seen(found.get(key, ping), "STATZ"))
+        answer = ServerAnswers("", ping=Seen(found.get(key, ping), "STATZ", read_at=time.time()))
         routes = (
             Route(each.server_name, other, 1, (), configured=False) for other, each in found.items() if other != key
         )

@@ -9,6 +9,7 @@ refuses the credentials there which the others accept is of another cluster.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 
@@ -221,7 +222,9 @@ class _Inquiry:
             return self._failed(greeted, refused.missing)
         if connection.greeting.server_name != greeted.server_name:
             # a load balancer: this connection has reached another server than the greeting
-            greeted = replace(greeted, greeting=Seen(connection.greeting, greeted.address), certificates=())
+            greeted = replace(
+                greeted, greeting=Seen(connection.greeting, greeted.address, read_at=time.time()), certificates=()
+            )
             self._greeted.add(connection.server_id)
         connection.record = self._reading.record
         self._connections.append(connection)
@@ -301,7 +304,9 @@ class _Inquiry:
                         async with connect(address, self._credentials, greeting, within):
                             return None
                     except RefusedError as refused:
-                        return ServerAnswers("", greeting=Seen(greeting, address), server=refused.missing)
+                        return ServerAnswers(
+                            "", greeting=Seen(greeting, address, read_at=time.time()), server=refused.missing
+                        )
         except TimeoutError:
             pass
         return None

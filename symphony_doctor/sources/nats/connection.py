@@ -346,7 +346,7 @@ class Connection:
             missing = Missing.of(Reason.CONNECTION_LOST, endpoint, type(error).__name__)
         else:
             if envelope.data is not None:
-                return Seen(understand(envelope.data), endpoint)
+                return Seen(understand(envelope.data), endpoint, read_at=time.time())
             text = f"an error: {envelope.error.description}" if envelope.error else "no data"
             missing = Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, text)
         return missing
@@ -390,7 +390,7 @@ class Connection:
         else:
             if reply.headers and reply.headers.get("Nats-Service-Error-Code"):
                 return Missing.of(Reason.UNEXPECTED_RESPONSE, subject, "an error")
-            return Seen(reply.data, subject)
+            return Seen(reply.data, subject, read_at=time.time())
         return missing
 
     async def gather(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Sequence
 
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
@@ -22,7 +23,7 @@ async def ping_extensions(
     by_user = await asyncio.gather(*(_as_user(finder, names, each, seconds) for each in users))
     labels = tuple(each.label for each in users)
     found = (Extension(name, _failure([each[at] for each in by_user]), labels) for at, name in enumerate(names))
-    return Seen(tuple(found), "$SRV.PING")
+    return Seen(tuple(found), "$SRV.PING", read_at=time.time())
 
 
 def _failure(results: Sequence[Evidence[bytes]]) -> Missing | None:

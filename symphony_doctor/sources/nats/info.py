@@ -8,6 +8,7 @@ with a handshake on a second connection, while the first one goes on listening.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from math import inf
 from pathlib import Path
@@ -239,7 +240,7 @@ def _parse(line: bytes, where: str, understand: Callable[[Info], T | str]) -> tu
 def _understood(understood: T | str, where: str) -> Evidence[T]:
     if isinstance(understood, str):
         return Missing.of(Reason.UNREADABLE, where, understood)
-    return Seen(understood, where)
+    return Seen(understood, where, read_at=time.time())
 
 
 def _garbage(where: str) -> Missing:

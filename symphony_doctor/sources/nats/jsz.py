@@ -12,6 +12,7 @@ from sys import intern
 import msgspec
 from msgspec.structs import astuple, replace
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.jetstream import (
     ApiRequests,
     Consumer,
@@ -28,11 +29,8 @@ from symphony_doctor.sources.nats.monitoring import Time, Whole, counted
 from symphony_doctor.sources.nats.session import StreamConfigs
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
-_NANOSECONDS = 1e9
 _TENTH = 100_000_000
 """Nanoseconds in a tenth of a second."""
-_SILENT = 10.0
-"""Seconds after which a leader counts a replica as not heard (raft.go: lost quorum interval)."""
 _LASTING = 3600
 """Seconds of an inactive threshold from which on a client expects to find its consumer again after a pause."""
 _NEEDED_LEVEL = re.compile(rb'"_nats\.req\.level":"(\d{1,4})"')
@@ -257,7 +255,7 @@ def _consumer(account: str, stream: _ConsumerStream, each: _ConsumerDetail, grou
         unheard=tuple(_unheard(each)),
         repeated=_repeated(each.ack_floor, each.delivered) if each.num_ack_pending else 0,
         is_durable=bool(each.config.durable_name)
-        or (each.config.ack_policy != "none" and each.config.inactive_threshold >= _LASTING * _NANOSECONDS),
+        or (each.config.ack_policy != "none" and each.config.inactive_threshold >= _LASTING * timing.NANOSECONDS),
         is_in_memory=each.config.mem_storage,
         num_replicas=counted(each.config.num_replicas),
         followers=tuple(replica.label for replica in _replicas(group.replicas)),
@@ -290,10 +288,10 @@ def _unheard(consumer: _ConsumerDetail) -> Iterator[str]:
     is_new = (
         group.leader_since is None
         or consumer.ts is None
-        or (consumer.ts - group.leader_since).total_seconds() < _SILENT
+        or (consumer.ts - group.leader_since).total_seconds() < timing.LOST_QUORUM
     )
     for replica in _replicas(group.replicas):
-        is_silent = replica.active > _SILENT or (not replica.active and not replica.current and not is_new)
+        is_silent = replica.active > timing.LOST_QUORUM or (not replica.active and not replica.current and not is_new)
         if replica.offline or is_silent:
             yield replica.label
 
@@ -426,7 +424,7 @@ def _upstream(upstream: _Upstream) -> UpstreamState:
     return UpstreamState(
         upstream.name,
         counted(upstream.lag),
-        upstream.active / _NANOSECONDS if upstream.active >= 0 else -1.0,
+        upstream.active / timing.NANOSECONDS if upstream.active >= 0 else -1.0,
         upstream.error.description if upstream.error else None,
     )
 
@@ -443,7 +441,7 @@ def _snapshot(snapshot: _MetaSnapshot) -> MetaSnapshot:
         counted(snapshot.pending_entries),
         counted(snapshot.pending_size),
         max(0.0, snapshot.last_time.timestamp()) if snapshot.last_time else 0.0,
-        snapshot.last_duration / _NANOSECONDS,
+        snapshot.last_duration / timing.NANOSECONDS,
     )
 
 
@@ -459,7 +457,7 @@ def _replicas(replicas: tuple[_ClusterReplica, ...] | None) -> tuple[Replica, ..
             intern(replica.name),
             replica.current,
             replica.offline,
-            replica.active / _NANOSECONDS,
+            replica.active / timing.NANOSECONDS,
             counted(replica.lag),
             intern(replica.peer),
         )

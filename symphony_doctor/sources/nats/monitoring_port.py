@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 from urllib.parse import urlencode
@@ -73,7 +74,7 @@ class MonitoringPort:
             return connection_failure(error, self._address.text)
         if self._record is not None and is_recorded:
             self._record(server_id, endpoint, body)
-        return Seen(understand(found), endpoint)
+        return Seen(understand(found), endpoint, read_at=time.time())
 
 
 async def query_monitoring_ports(

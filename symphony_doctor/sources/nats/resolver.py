@@ -82,7 +82,10 @@ async def resolver_accounts(
         return held.server.id, frozenset(held.data or ())
 
     found = await _ask_all("$SYS.REQ.CLAIMS.LIST", read, connections, asked, seconds, known)
-    return {key: Seen(held, "CLAIMS.LIST") if held else _empty("CLAIMS.LIST") for key, held in found.items()}
+    return {
+        key: Seen(held, "CLAIMS.LIST", read_at=time.time()) if held else _empty("CLAIMS.LIST")
+        for key, held in found.items()
+    }
 
 
 def _empty(request: str) -> Missing:
@@ -217,7 +220,7 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
             Missing.of(Reason.TIMED_OUT, "CLAIMS.PACK", "while reading the account JWTs from the resolvers")
         )
     if known is not None and len(replies) == 1:
-        return ResolverPack(Seen(known.tokens, "CLAIMS.PACK"))
+        return ResolverPack(Seen(known.tokens, "CLAIMS.PACK", read_at=time.time()))
     if len(replies) == 1:
         return ResolverPack(_empty("CLAIMS.PACK"))
     found = (reading.token(reply.decode("ascii", "replace").partition("|")[2]) for reply in replies[:-1])
@@ -225,4 +228,4 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
     if session is not None:
         digests = (int.from_bytes(sha256(reply.partition(b"|")[2]).digest()) for reply in replies[:-1])
         session.tokens = KnownTokens(reduce(xor, digests, 0).to_bytes(sha256().digest_size), tokens)
-    return ResolverPack(Seen(tokens, "CLAIMS.PACK"))
+    return ResolverPack(Seen(tokens, "CLAIMS.PACK", read_at=time.time()))

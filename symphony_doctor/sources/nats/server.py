@@ -12,10 +12,12 @@ from typing import Any, Protocol, TypeVar
 from msgspec.structs import replace
 
 from symphony_doctor.formats.secrets.find import mask
+from symphony_doctor.model import timing
 from symphony_doctor.model.closed_connections import ClientConnection
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, JetStream, MetaGroup, Responder
 from symphony_doctor.model.server import Health, LostClient, RaftLog, Route, Server
+from symphony_doctor.polling import poll
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.partial_read import partly
 from symphony_doctor.sources.nats import closed, jsz, responders
@@ -49,8 +51,6 @@ _Selection = dict[str, Any]
 _ALL = 2**31 - 1
 _USUAL_MESSAGE = 1024
 _MOST_HEALTH_CHECKS = 3
-_APPLIES_WITHIN = 2.0
-"""Seconds within which a server applies at least one change to streams, of those that it knows."""
 _RETRY_PAUSE = 0.2
 
 
@@ -134,7 +134,7 @@ async def _health(way: Way, server_id: str, pacer: Pacer, deadline: Deadline) ->
         if isinstance(found, Missing):
             return found
         if answers.was_checked(found.value):
-            return Seen(answers.health(found.value), found.where)
+            return Seen(answers.health(found.value), found.where, read_at=found.read_at)
     return Missing.of(Reason.REQUEST_TIMED_OUT, "HEALTHZ")
 
 
@@ -149,7 +149,7 @@ async def _closed_connections(
     if isinstance(first, Missing):
         return first, None
     lost = answers.lost_clients(first.value, reading.token, partial(mask, fingerprint=reading.fingerprint), OWN_NAME)
-    return Seen(lost, first.where), await closed.history(request, first.value)
+    return Seen(lost, first.where, read_at=first.read_at), await closed.history(request, first.value)
 
 
 async def _responders(way: Way, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[tuple[Responder, ...]]:
@@ -173,23 +173,23 @@ async def _raft_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[
 
 
 async def _meta_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
-    """Return the meta group; where changes wait to be applied, ask again until one was, or for ``_APPLIES_WITHIN``."""
+    """Return the meta group; where changes wait to be applied, ask again for a moment until one was."""
     first: answers.RaftGroup | None = None
-    until = time.monotonic() + min(_APPLIES_WITHIN, deadline.remaining / 2)
-    while True:
+    last: Evidence[MetaGroup] = NOT_ASKED
+    asked_at = time.time()
+    async for _ in poll(min(timing.REPLICATION, deadline.remaining / 2), _RETRY_PAUSE):
         found = await _raft_group(way, server_id, deadline)
         if isinstance(found, Missing):
-            return found if first is None else Seen(answers.meta_group(first), "RAFTZ")
+            return found if first is None else Seen(answers.meta_group(first), "RAFTZ", read_at=asked_at)
         group = found.value
         if group is None:
             return Missing.of(Reason.LACKS, "RAFTZ", "meta group: JetStream is standalone or off", "the server")
         first = first or group
-        is_stuck = group.applied < group.committed and group.applied == first.applied
-        if is_stuck and time.monotonic() < until:
-            await asyncio.sleep(_RETRY_PAUSE)
-            continue
-        stuck = group.committed - group.applied if is_stuck else 0
-        return Seen(replace(answers.meta_group(group), stuck_changes=stuck), found.where)
+        stuck = max(0, group.committed - group.applied) if group.applied == first.applied else 0
+        last = Seen(replace(answers.meta_group(group), stuck_changes=stuck), found.where, read_at=found.read_at)
+        if not stuck:
+            break
+    return last
 
 
 async def _raft_logs(
@@ -268,7 +268,7 @@ async def _jetstream(
                 )  # fmt: skip
 
     selection: _Selection = {"offset": 0, "limit": PAGE}
-    page = await read(selection)
+    page, read_at = await read(selection), time.time()
     keys = page.value.account_keys if isinstance(page, Seen) else []
     if len(keys) == PAGE and keys != sorted(keys):
         # 2.10, 2.11.0 and 2.11.1 sort only if the offset is not 0: the first account is asked for by its key
@@ -283,7 +283,8 @@ async def _jetstream(
         asked.append((selection, page.value.account_keys))
         is_last = pages.add(page.value) < PAGE and "offset" in selection
         if is_last or pages.accounts >= page.value.total > 0:
-            return Seen(await _with_consumers(way, server_id, pages.jetstream(), asked, reading, deadline), "JSZ")
+            whole = await _with_consumers(way, server_id, pages.jetstream(), asked, reading, deadline)
+            return Seen(whole, "JSZ", read_at=read_at)
         selection = {"offset": pages.accounts, "limit": PAGE}
         page = await read(selection)
     if not asked:
@@ -292,7 +293,7 @@ async def _jetstream(
     # a server may tell no number, or a wrong one
     what = f"the streams of {accounts:,} of {total:,}" if total > accounts else f"only the streams of {accounts:,}"
     lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.seconds)
-    return Seen(pages.jetstream(), "JSZ", lacking)
+    return Seen(pages.jetstream(), "JSZ", lacking, read_at)
 
 
 async def _with_consumers(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable
 
 from symphony_doctor.formats.nats.cluster_info import replica_count
@@ -36,7 +37,7 @@ async def cluster_info(
                 continue
             count = replica_count(answer.value)
             if count is not None:
-                return Seen(ClusterInfo(count), CLUSTER_INFO)
+                return Seen(ClusterInfo(count), CLUSTER_INFO, read_at=time.time())
             missing = Missing.of(Reason.UNEXPECTED_RESPONSE, CLUSTER_INFO, "no number of replicas")
         if not left:
             break

@@ -111,6 +111,7 @@ class StoreDirectory(PartialRead):
     def __init__(self, path: Path, read_config: StreamConfigReader, files: FileSystem) -> None:
         """Take the directory; nothing is read yet."""
         super().__init__(files)
+        self._began = time.time()
         self._path = path
         self._read_config = read_config
         self._accounts: Evidence[tuple[str, ...]] | None = None
@@ -159,11 +160,11 @@ class StoreDirectory(PartialRead):
         if not incomplete:
             unlisted = next((each.flaw for each in odd if not each.name), None)
             lacking = None if unlisted is None else Missing.of(Reason.INVALID, where, unlisted)
-            return Seen(self._read_config.once(every), where, lacking)
+            return Seen(self._read_config.once(every), where, lacking, self._began)
         total, read = len(accounts.value), len(accounts.value) - len(incomplete)
         what = f"the streams of {read:,} of {total:,} accounts"
         lacking = partly(what, read, total, None if self.is_complete else over, seconds)
-        return Seen(tuple(self._with_gaps(accounts.value, known)), where, lacking)
+        return Seen(tuple(self._with_gaps(accounts.value, known)), where, lacking, self._began)
 
     def _with_gaps(
         self, accounts: Iterable[str], known: Mapping[str, tuple[StreamDirectory, ...]]

@@ -227,4 +227,5 @@ def test_routez_before_the_responses_to_a_ping() -> None:
     ping = Ping(two.server.get().server_id, "node2", "2.15.0", "c", 0.0, 0.001)
     routes = tuple(Route(each.remote_name, each.remote_id, 1, (), configured=False) for each in two.routes.get())
     pinged = ServerAnswers("", ping=Seen(ping, "STATZ"), routes=Seen(routes, "STATZ"))
+    assert node2(pinged).routes.is_inferred
     assert node2(pinged, replace(answers(two), directory=None)).routes == two.routes

@@ -15,7 +15,7 @@ from symphony_doctor.testing import installed_checks
 from symphony_doctor.workflows.gather import cluster_of
 
 FOLDER = Path(__file__).parents[3] / "fixtures" / "bundles"
-ON = {1: "node3", 2: "node2", 3: "node2", 4: "node3", 5: "node2"}
+ON = {1: "node3", 2: "node2", 3: "node2", 4: "node3", 5: "node2", 6: "node3"}
 """Which node held the only replica when the bundle was made."""
 BUNDLES = sorted(FOLDER.glob("schema-*.tar.gz"))
 

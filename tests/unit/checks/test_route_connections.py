@@ -70,7 +70,7 @@ def test_rt011_near_miss_routes_known_only_from_pings() -> None:
     cluster = between(pooled(2), connections=1, accounts=())
     assert only("RT011", cluster)
     for node in cluster.nodes:
-        cluster = changed(cluster, node.name, routes=Seen(node.routes.get(), "STATZ"))
+        cluster = changed(cluster, node.name, routes=Seen(node.routes.get(), "STATZ", is_inferred=True))
     assert skipped("RT011", cluster)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject, with_condition
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Edit, Move, OkToStop, Restart, on_each
 from symphony_doctor.steps.earlier_commands import with_procedure
@@ -88,3 +88,8 @@ def test_a_shared_restart_keeps_its_gate_and_a_refused_one_is_not_shared() -> No
     first, last = shared(gated(OkToStop(("node1",), refusal="No")), edit("nats.config", "node2"))
     assert first.lines == ()
     assert {each.node for each in last.procedure} == {"node2"}
+
+
+def test_a_condition_stays_before_an_edit() -> None:
+    remedy = with_condition("Check the store first. Then:", edit("nats.config", "node1"))
+    assert [each.title.partition(" Edit")[0] for each in shared(remedy, remedy)] == ["Check the store first. Then:"] * 2
