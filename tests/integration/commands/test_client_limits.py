@@ -1,0 +1,108 @@
+"""The typed client under the limits of real servers: it knows the payload limit, and reports the server's reasons."""
+
+import asyncio
+import os
+import time
+
+import pytest
+
+from symphony_doctor.formats.nats import jwt_make, nkey
+from symphony_doctor.formats.nats.jwt import decode
+from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.formats.nats.seeds import MadeUser
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain
+from symphony_doctor.jetstream.leadership import move_leader
+from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.responses import Jsz
+from symphony_doctor.jetstream.scaling import settle
+from symphony_doctor.lab import control
+from symphony_doctor.lab.ports import HOST
+from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.sources.nats.credentials import Credentials
+from tests.support.backups import PATIENCE, save_words
+from tests.support.program import PROGRAM
+from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.untidy import commands
+
+pytestmark = [pytest.mark.cluster, pytest.mark.parametrize("version", [NEWEST, OLDEST])]
+
+
+async def limit_account(lab, **limits):
+    claims = claims_of(decode(lab.keys.users[0].jwt))
+    claims["nats"]["limits"] |= limits
+    jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=claims["iat"] + 1)
+    async with lab.system_client() as system:
+        await control.push_account(system, jwt, expect=len(lab.nodes))
+
+
+def log_in(lab, payload=-1, **options):
+    account, seed = lab.keys.users[0], nkey.create_seed(nkey.Kind.USER)
+    claims = jwt_make.user_claims(nkey.public_of_seed(seed), "user", **options)
+    claims["nats"]["payload"] = payload
+    user = MadeUser(account.key, jwt_make.encode(claims, account.seed, issued_at=int(time.time())), seed)
+    return connect([Endpoint(f"{HOST}:{lab.nodes[0].client_port}")], Credentials(made=user), 30)
+
+
+def test_a_stream_is_restored_into_an_account_with_a_small_payload_limit(version, start, tmp_path):
+    lab = start(nodes=1, user_accounts=1, server=server_of(version))
+    messages = [os.urandom(2000) for _ in range(100)]
+
+    async def doctor(verb):
+        words = save_words(lab, tmp_path / "backups", "--temporary-keys", "--yes")[2:]
+        done = await commands.run([str(PROGRAM), "backup", verb, *words])
+        assert done.status == 0, done.output
+
+    async def scenario():
+        await limit_account(lab, payload=4096)
+        async with log_in(lab) as client:
+            await client.create_stream({"name": "S", "subjects": ["s"]})
+            for each in messages:
+                await client.deliver("s", object, each)
+            await doctor("save")
+            await client.delete_stream("S")
+            await doctor("restore")
+            assert [(await client.message("S", at + 1)).data for at in range(100)] == messages
+
+    asyncio.run(scenario())
+
+
+def test_limits_and_reasons(version, start):
+    lab = start(nodes=1, user_accounts=1, server=server_of(version))
+
+    async def scenario():
+        await limit_account(lab, payload=4096, conn=2)
+        async with log_in(lab, 8192) as wide, log_in(lab, 1024, deny_publish=["Denied"]) as narrow:
+            assert (wide.max_payload, narrow.max_payload) == (4096, 1024)
+            with pytest.raises(RepairRefused, match="maximum account active connections exceeded"):
+                await log_in(lab).__aenter__()
+            with pytest.raises(RequestFailed, match="payload limit of 1,024 bytes"):
+                await narrow.change("s", object, bytes(1025))
+            with pytest.raises(RequestFailed, match="Denied: permissions violation"):
+                await JetStream(narrow.nats, 1).read("Denied", object)
+            # the server counts the headers too
+            with pytest.raises(RequestUncertain, match="connection was lost: maximum payload violation"):
+                await narrow.request("s", bytes(1024), {"a": "b"}, 10 * PATIENCE)
+        with pytest.raises(RepairRefused, match=r"rejected the credentials \(Authorization Violation\)"):
+            await log_in(lab, expires_at=1).__aenter__()
+
+    asyncio.run(asyncio.wait_for(scenario(), PATIENCE))
+
+
+def test_leaders_move_whether_or_not_the_server_accepts_a_preferred_one(version, start):
+    lab = start(user_accounts=1, server=server_of(version))
+
+    def other(leader):
+        return next(each.name for each in lab.nodes if each.name != leader)
+
+    async def scenario():
+        async with log_in(lab) as client, lab.system_client() as raw:
+            stream = await settle(client, await client.create_stream({"name": "S", "num_replicas": 3}), 3)
+            consumer = await client.create_consumer("S", {"durable_name": "c", "ack_policy": "explicit"})
+            for name, info in (("", stream), ("c", consumer)):
+                assert await move_leader(client, "S", name, to=other(info.cluster.leader), seconds=PATIENCE)
+            assert (await client.stream("S")).cluster.leader == other(stream.cluster.leader)
+            leader = (await JetStream(raw).server("node1", "JSZ", Jsz, PATIENCE)).meta_cluster.leader
+            assert await move_leader(JetStream(raw), "", to=other(leader), away_from=leader)
+
+    asyncio.run(scenario())

@@ -1,0 +1,220 @@
+"""Three servers with one stream behind the typed client, for virtual time. They lose the request that a test names.
+
+The fake loses data where real servers can (see ``jetstream.scaling``), and a client writes after each request.
+"""
+
+import asyncio
+import io
+import itertools
+import json
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+import nats.errors
+
+from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Entry, chunks_of, entries_of
+from symphony_doctor.model import timing
+from symphony_doctor.polling import now
+from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.testing.parts import NOW, USER
+
+NODES = ("node1", "node2", "node3")
+NAME = "ORDERS"
+CONFIG = {
+    "name": NAME,
+    "subjects": ["orders"],
+    "storage": "file",
+    "retention": "limits",
+    "num_replicas": 1,
+    "metadata": {"owner": "alice"},
+    "of_a_later_version": {"nested": [{"key": 2**63 + 1}]},
+}
+READER = {"durable_name": "reader", "name": "reader", "num_replicas": 0, "of_a_later_version": {"key": 1}}
+
+
+def refusal(code):
+    return {"error": {"code": 400, "err_code": code, "description": "refused"}}
+
+
+def read_archive(file):
+    """Return the messages and the consumers in a snapshot of the fake."""
+    return json.loads(next(entries_of(file)).data)
+
+
+def _time():
+    return datetime.fromtimestamp(NOW + now(), UTC).isoformat()
+
+
+def _group(members, leader):
+    others = [{"name": each, "current": since <= now()} for each, since in members.items() if each != leader]
+    return {"name": "c", "leader": leader, "replicas": others}
+
+
+class Stream:
+    """``members`` has the time from which each replica is current, and ``consumers`` configuration and position."""
+
+    def __init__(self, version, config, messages=(), consumers=()):
+        self.version, self.config, self.messages, self.consumers = version, config, list(messages), dict(consumers)
+        self.created, self.leader = _time(), NODES[0]
+        self.members = dict.fromkeys(NODES[: config["num_replicas"]], 0.0)
+
+    def update(self, config):
+        version, wanted = version_numbers(self.version), config["num_replicas"]
+        order = sorted(NODES, key=lambda each: (each != self.leader, each not in self.members))
+        self.config, self.members = config, {each: self.members.get(each, now() + 0.6) for each in order[:wanted]}
+        empty = sum(since > now() for since in self.members.values())
+        if empty and config["retention"] == "interest" and version >= (2, 12):
+            self.messages.pop()
+        if empty > wanted / 2 and version < (2, 12):
+            self.messages.clear()
+        if empty > wanted / 2 and version < (2, 15):
+            self.consumers = {name: [it, at if it["num_replicas"] else 0] for name, (it, at) in self.consumers.items()}
+
+    def info(self):
+        count, metadata = len(self.messages), {**self.config["metadata"], "_nats.ver": self.version}
+        state = {"messages": count, "bytes": count, "first_seq": 1, "last_seq": count}
+        return {
+            "config": {**self.config, "metadata": metadata},
+            "created": self.created,
+            "ts": _time(),
+            "state": {**state, "consumer_count": len(self.consumers)},
+            "cluster": _group(self.members, self.leader),
+            "sources": [{**each, "active": 0} for each in self.config.get("sources", ())],
+        }
+
+    def consumer(self, name):
+        config, at = self.consumers[name]
+        positions = dict.fromkeys(("delivered", "ack_floor"), {"stream_seq": at, "consumer_seq": at})  # noqa: RUF024
+        members = {self.leader: 0} if config["num_replicas"] == 1 else self.members
+        return {"name": name, "config": config, "cluster": _group(members, self.leader), **positions}
+
+
+class Inbox(asyncio.Queue):
+    async def next_msg(self, **options):
+        try:
+            return await asyncio.wait_for(self.get(), options["timeout"])
+        except TimeoutError:
+            raise nats.errors.TimeoutError from None
+
+    async def unsubscribe(self):
+        pass
+
+
+class FakeServers:
+    """A stand-in for the client of nats-py. The requests with the numbers in ``lost`` get no response.
+
+    With ``acts``, the server has got them. With ``declares``, the writer creates the stream once it is missing.
+    """
+
+    is_closed, reason, last_error, max_payload = False, None, None, 150
+
+    def __init__(self, version="2.15.1"):
+        self.version, self.stream, self.upload = version, None, None
+        self.lost, self.acts, self.writes, self.declares = (), False, False, False
+        self.requests, self.acknowledged, self.inboxes, self.numbers = [], [], {}, itertools.count()
+
+    def create(self, messages=(), **settings):
+        self.stream = Stream(self.version, {**CONFIG, **settings}, messages, {"reader": [READER, 2]})
+
+    async def connect(self, **_):
+        pass
+
+    flush = close = connect
+
+    def new_inbox(self):
+        return f"inbox{next(self.numbers)}"
+
+    async def subscribe(self, subject):
+        self.inboxes[subject.partition(".")[0]] = inbox = Inbox()
+        inbox.subject = subject
+        return inbox
+
+    async def request(self, subject, payload, seconds, **_):
+        inbox = await self.subscribe(self.new_inbox())
+        await self.publish(subject, payload, inbox.subject)
+        return await inbox.next_msg(timeout=seconds)
+
+    async def publish(self, subject, payload, reply):
+        await asyncio.sleep(0.001)
+        is_lost = len(self.requests) in self.lost
+        self.requests.append(subject)
+        responses = self.respond(subject, payload) if self.acts or not is_lost else ()
+        for each in () if is_lost else responses:
+            self._send(reply, each if isinstance(each, bytes) else json.dumps(each).encode())
+        if self.declares and self.stream is None and not self._is_uploading():
+            self.stream, self.declares = Stream(self.version, CONFIG), False
+        if self.writes and self.stream and "orders" in self.stream.config["subjects"]:
+            self.acknowledged.append(f"written{next(self.numbers)}")
+            self.stream.messages.append(self.acknowledged[-1])
+
+    def _send(self, subject, data):
+        message = SimpleNamespace(subject=subject, data=data, reply="", headers=None)
+        self.inboxes[subject.partition(".")[0]].put_nowait(message)
+
+    def respond(self, subject, payload):
+        if subject == "upload":
+            return [self._receive(payload)]
+        body = json.loads(payload or "{}")
+        if subject.startswith("$SYS."):
+            nodes = (each for each in NODES if body.get("server_name", each) == each)
+            return [{"server": {"name": each, "id": each}, "data": self._monitoring(each)} for each in nodes]
+        verb, _, consumer = subject.removeprefix("$JS.API.").partition(f".{NAME}")
+        if verb in {"INFO", "STREAM.NAMES"}:
+            return [{"total": 1, "limit": 256, "streams": [NAME] if self.stream or self._is_uploading() else None}]
+        if verb == "STREAM.RESTORE":
+            if self.stream or self._is_uploading():
+                return [refusal(10130)]
+            self.upload = SimpleNamespace(config=body["config"], data=b"", at=now())
+            return [{"deliver_subject": "upload"}]
+        if self.stream is None:
+            return [refusal(10059)]
+        return [self._consumers(verb, consumer[1:], body) if "CONSUMER" in verb else self._stream(verb, body)]
+
+    def _monitoring(self, node):
+        """Return VARZ, JSZ and the JSZ of the account in one."""
+        stream, account = self.stream, {"id": USER}
+        if stream and node in stream.members:
+            account["stream_detail"] = [{**stream.info(), "consumer_detail": [*map(stream.consumer, stream.consumers)]}]
+        meta = _group(dict.fromkeys(NODES, 0), NODES[0])
+        return {"server_id": node, "meta_cluster": meta, "account_details": [account], **account}
+
+    def _stream(self, verb, body):
+        stream = self.stream
+        if verb == "STREAM.UPDATE":
+            stream.update(body)
+        elif verb == "STREAM.DELETE":
+            self.stream = None
+        elif verb == "STREAM.LEADER.STEPDOWN":
+            stream.leader = next(each for each in stream.members if each != stream.leader)
+        elif verb == "STREAM.SNAPSHOT":
+            entry = Entry(b"state.json", 0, 0, b"", json.dumps([stream.messages, stream.consumers]).encode())
+            for chunk in (S2_HEAD + chunks_of(MAGIC + entry.encode() + END), b""):
+                self._send(body["deliver_subject"], chunk)
+        else:
+            assert verb == "STREAM.INFO"
+        return stream.info()
+
+    def _consumers(self, verb, name, body):
+        stream = self.stream
+        if not name:
+            found = [each if verb == "CONSUMER.NAMES" else stream.consumer(each) for each in stream.consumers]
+            return {"total": len(found), "limit": 256, "consumers": found}
+        if verb == "CONSUMER.CREATE":
+            stream.consumers[name] = [body["config"], stream.consumers[name][1]]
+        else:
+            assert verb == "CONSUMER.INFO"
+        return stream.consumer(name)
+
+    def _is_uploading(self):
+        return self.upload is not None and now() < self.upload.at + timing.RESTORE_STALLED
+
+    def _receive(self, chunk):
+        if not self._is_uploading():
+            raise nats.errors.NoRespondersError
+        assert len(chunk) <= self.max_payload
+        upload = self.upload
+        upload.data, upload.at = upload.data + chunk, now()
+        if chunk:
+            return b""
+        self.stream, self.upload = Stream(self.version, upload.config, *read_archive(io.BytesIO(upload.data))), None
+        return self.stream.info()

@@ -1,0 +1,171 @@
+"""The n-th request of a scaling or a restore is lost, for every n: the command finishes, or stops with nothing lost."""
+
+import asyncio
+import itertools
+import os
+from datetime import UTC, datetime
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.backup.restore_plan import Selection
+from symphony_doctor.backup.stream_copy import save_stream
+from symphony_doctor.changes.access import RepairAccess, temporary_user
+from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedAccount
+from symphony_doctor.formats.nats import nkey
+from symphony_doctor.jetstream import login
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.scaling import scale
+from symphony_doctor.model.action import Access
+from symphony_doctor.model.cluster import HeldStream
+from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
+from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.remedies.actions.streams import set_replicas
+from symphony_doctor.remedies.executor import Executor
+from symphony_doctor.remedies.plan import make_plan
+from symphony_doctor.safety.ledger import settings_changed
+from symphony_doctor.sources.backups import Backup, open_backup
+from symphony_doctor.testing import changed, healthy
+from symphony_doctor.testing.parts import NOW, OPERATOR, SYSTEM, USER, stream_state
+from symphony_doctor.workflows.backup_restore import restore
+from tests.support import virtual_time
+from tests.support.fake_jetstream import CONFIG, NAME, READER, FakeServers, read_archive
+from tests.support.frames import NO_FINDINGS, MadeFrame
+
+SAVED = ["saved1", "saved2", "saved3"]
+LOSSES = ("request", "response", "all later requests")
+
+
+class Frame(MadeFrame):
+    access = RepairAccess(
+        {key: temporary_user(Access(key, ("a",)), nkey.create_seed(nkey.Kind.ACCOUNT), NOW) for key in (SYSTEM, USER)},
+        {},
+    )
+
+
+@pytest.fixture
+def for_every_request(monkeypatch, tmp_path):
+    """Run a scenario once for each request. It calls ``begin`` when its preparations are done."""
+
+    async def inline(function, *arguments):
+        return function(*arguments)
+
+    monkeypatch.setattr(asyncio, "to_thread", inline)
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+
+    def run(scenario, loss, version="2.15.1"):
+        for number in itertools.count():
+            servers = FakeServers(version)
+            monkeypatch.setattr(login, "_Client", lambda servers=servers: servers)
+
+            def begin(servers=servers, number=number):
+                servers.requests, servers.writes, servers.acts = [], True, loss == "response"
+                servers.lost = range(number, 10**9) if loss == LOSSES[2] else {number}
+
+            try:
+                virtual_time.run(scenario(servers, begin, tmp_path / str(number)))
+            except BaseException as error:
+                error.add_note(f"lost: request {number}, {servers.requests[number : number + 1]}")
+                raise
+            if number >= len(servers.requests):
+                assert number > 8, "the command has hardly begun"
+                return
+
+    return run
+
+
+async def fix(servers, folder):
+    """Scale the stream to three replicas as `fix` does, and return the outcome."""
+    seen, stream = healthy().nodes[0].streams, stream_state(NAME, USER, ["node1"])
+    streams = replace(seen, value=(*seen.value, HeldStream(USER, stream.config, stream)))
+    cluster = changed(healthy(), "node1", streams=streams)
+    remedy = Remedy(
+        "", (), action=set_replicas.name, parameters=(("account", USER), ("replicas", "3"), ("stream", NAME))
+    )
+    finding = Finding(NAME, "", Subject("stream", NAME), (), (), (remedy,))
+    report = replace(NO_FINDINGS, findings=(ReportedFinding(NAME, "JS001", "x", Severity.ERROR, finding, None, ""),))
+    frame = Frame(folder, look=lambda: (NO_FINDINGS if len(servers.stream.members) == 3 else report, cluster))
+    plan = make_plan("p", report, cluster, [set_replicas], frame.access)
+    assert plan.steps, plan
+    async with frame.change() as change:
+        executor = Executor(change, {set_replicas.name: set_replicas}, frame.access)
+        (outcome,) = await executor.carry_out(plan, frozenset(each.id for each in plan.steps))
+    return outcome
+
+
+def assert_whole(stream, messages, settings):
+    assert stream.messages == messages
+    assert not settings_changed({**CONFIG, **settings, "num_replicas": 3}, stream.config)
+    config, position = stream.consumers["reader"]
+    assert (settings_changed(READER, config), position) == ([], 2)
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+@pytest.mark.parametrize(
+    ("version", "settings"),
+    [
+        ("2.15.1", {}),
+        ("2.15.1", {"retention": "interest"}),
+        ("2.12.1", {"retention": "interest"}),
+        ("2.11.1", {"sources": [{"name": "ORIGIN"}]}),
+    ],
+    ids=["plain", "held", "pinned", "in stages"],
+)
+def test_a_scaling(for_every_request, version, settings, loss):
+    async def scenario(servers, begin, folder):
+        servers.create(SAVED, **settings)
+        begin()
+        outcome = await fix(servers, folder)
+        if outcome.verdict is not Verdict.FIXED:
+            assert loss == LOSSES[2], outcome.words
+            servers.lost = ()
+            await scale(JetStream(servers), NAME, 3)
+        assert_whole(servers.stream, SAVED + servers.acknowledged, settings)
+
+    for_every_request(scenario, loss, version)
+
+
+async def backup_of(servers, folder):
+    servers.create(SAVED, num_replicas=3)
+    saved, at = await save_stream(JetStream(servers), USER, NAME, folder, "stream"), datetime.now(UTC)
+    identity = {"operators": (OPERATOR,), "system_account": SYSTEM, "accounts": (SavedAccount(USER, "alice"),)}
+    servers.stream = None
+    await asyncio.sleep(60)
+    return Backup(folder, Manifest(started_at=at, finished_at=at, streams=(saved,), **identity))
+
+
+def replaced_messages(journal):
+    """Yield the messages in the complete copies of replaced streams."""
+    for path in sorted(journal.glob(f"replaced/*/{MANIFEST}")):
+        backup = open_backup(path.parent)
+        with backup.open(backup.manifest.streams[0].archive) as file:
+            yield from read_archive(file)[0]
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+@pytest.mark.parametrize("case", ["new", "replacing", "replacing, and a client declares it"])
+def test_a_restore(for_every_request, case, loss):
+    existing = [] if case == "new" else ["old1", "old2"]
+
+    async def scenario(servers, begin, folder):
+        backup, frame = await backup_of(servers, folder / "backup"), Frame(folder / "journal")
+        selection = Selection(confirmed=frozenset([NAME] if existing else ()))
+        if existing:
+            servers.create(existing, num_replicas=3)
+        begin()
+        servers.declares = "declares" in case
+        try:
+            status = await restore(backup, selection, frame)
+        except RequestFailed as error:
+            status = error.exit_code
+        if status:
+            assert loss == LOSSES[2], frame.said
+            servers.lost = ()
+            assert await restore(backup, selection, frame) == 0, frame.said
+        kept = set(replaced_messages(folder / "journal"))
+        assert kept >= set(existing)
+        assert_whole(servers.stream, SAVED + [each for each in servers.acknowledged if each not in kept], {})
+
+    for_every_request(scenario, loss)
