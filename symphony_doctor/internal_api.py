@@ -2,15 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Iterator
+from operator import attrgetter
+from typing import TypeVar
 
 from msgspec.structs import replace
 
+from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Node, Seen, known
 from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.model import timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.finding import with_condition
+from symphony_doctor.model.lookup import by_key, items_of
+
+T = TypeVar("T")
+
+
+def require(cluster: Cluster, read: Callable[[Node], Evidence[T]]) -> Generator[Gap, None, dict[str, Seen[T]]]:
+    """Yield the gaps of ``known`` and return its values, so that a check cannot take one without the other."""
+    values, gaps = known(cluster, read)
+    yield from gaps
+    return values
+
+
+def gaps_of(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:
+    """Yield a gap for each node that lacks one of these kinds of evidence."""
+    for kind in kinds:
+        yield from require(cluster, attrgetter(kind))
 
 
 def one_sample(reason: str) -> Callable[[Check], Check]:
@@ -19,11 +38,15 @@ def one_sample(reason: str) -> Callable[[Check], Check]:
 
 
 __all__ = [
+    "by_key",
+    "gaps_of",
     "is_new",
     "is_refused_login",
+    "items_of",
     "one_sample",
     "read_at",
     "reported_at",
+    "require",
     "timing",
     "with_condition",
 ]

@@ -18,9 +18,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     replicas_wanted,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import DIVIDED, account_words
 from ..remedies.commands import option, push_commands
@@ -49,10 +49,8 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats account info` as that user shows JetStream limits.
     """
-    claims, gaps = known(cluster, lambda node: node.account_claims)
-    yield from gaps
-    systems, gaps = known(cluster, lambda node: node.system_account)
-    yield from gaps
+    claims = yield from require(cluster, lambda node: node.account_claims)
+    systems = yield from require(cluster, lambda node: node.system_account)
     exempt = {seen.value for seen in systems.values()}
     if not systems:
         return

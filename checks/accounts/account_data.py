@@ -37,7 +37,7 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import items_of, one_sample, require
 
 from ..common.trust import account_flaw, validity
 from ..common.wording import AT_RISK, DIVIDED, account_words, listing, short_key, token_words, verb
@@ -77,12 +77,10 @@ def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories shows no AC005.
     """
-    stores, gaps = known(cluster, lambda node: node.store)
-    yield from gaps
+    stores = yield from require(cluster, lambda node: node.store)
     accounts, unknown = known(cluster, lambda node: node.accounts)
     yield from unknown
-    systems, gaps = known(cluster, lambda node: node.system_account)
-    yield from gaps
+    systems = yield from require(cluster, lambda node: node.system_account)
     # another node may have the JWT of an account, unless the log of the meta group has no stream of it
     owners = {stream.account for stream in cluster.streams if stream.assigned} if unknown else set()
     if (unknown and not owners) or not systems or any(gap.node in stores for gap in unknown):
@@ -272,24 +270,15 @@ def account_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     resolved, unknown = known(cluster, lambda node: node.accounts)
     yield from unknown
-    servers, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
-    systems, gaps = known(cluster, lambda node: node.system_account)
-    yield from gaps
+    servers = yield from require(cluster, lambda node: node.jetstream)
+    systems = yield from require(cluster, lambda node: node.system_account)
     if not resolved or not servers:
         return
     accounts = frozenset[str]().union(*(seen.value for seen in resolved.values()))
     # a directory that was copied can be older than what its server has
-    accounts |= {
-        key
-        for node in cluster.nodes
-        if isinstance(node.resolver_accounts, Seen)
-        for key in node.resolver_accounts.value
-    }
+    accounts |= {key for node in cluster.nodes for key in items_of(node.resolver_accounts)}
     exempt = {seen.value for seen in systems.values()}
-    preloaded = {
-        entry.account for node in cluster.nodes if isinstance(node.preload, Seen) for entry in node.preload.value
-    }
+    preloaded = {entry.account for node in cluster.nodes for entry in items_of(node.preload)}
     served: dict[str, dict[str, int]] = {}
     for node, seen in sorted(servers.items()):
         for stream in seen.value.streams:
@@ -398,8 +387,7 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
 
     Verify: `nats server request variables --name NODE` shows config_load_time equal to start.
     """
-    values, gaps = known(cluster, lambda node: node.server)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.server)
     for node, seen in sorted(values.items()):
         since = seen.value.config_loaded_at - seen.value.started_at
         if since <= margin_seconds:

@@ -15,9 +15,9 @@ from symphony_doctor.api import (
     Stream,
     Subject,
     check,
-    known,
     plural,
 )
+from symphony_doctor.internal_api import gaps_of
 
 from ..common.trust import account_holders
 from ..common.wording import DIVIDED, account_words, listing, verb
@@ -46,10 +46,7 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats stream info STREAM` as a user of the account shows a recent contact with the origin.
     """
-    _, gaps = known(cluster, lambda node: node.account_claims)
-    yield from gaps
-    _, gaps = known(cluster, lambda node: node.streams)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.ACCOUNT_CLAIMS, Kind.STREAMS)
     tokens = {account.key: account.token for account in cluster.accounts}
     copies = (stream for stream in cluster.streams if stream.config.mirror is not None or stream.config.sources)
     importers = sorted({stream.account for stream in copies if _is_from_elsewhere(stream)} & tokens.keys())

@@ -18,8 +18,8 @@ from symphony_doctor.api import (
     Stream,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import by_key, gaps_of, require
 
 from ..common.trust import account_holders
 from ..common.wording import DIVIDED, account_words
@@ -52,12 +52,8 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
 
     Verify: `nats account info` as a user of the account shows the used and allowed numbers.
     """
-    servers, gaps = known(cluster, lambda node: node.server)
-    yield from gaps
-    _, gaps = known(cluster, lambda node: node.account_claims)
-    yield from gaps
-    _, gaps = known(cluster, lambda node: node.streams)
-    yield from gaps
+    servers = yield from require(cluster, lambda node: node.server)
+    yield from gaps_of(cluster, Kind.ACCOUNT_CLAIMS, Kind.STREAMS)
     limited = [account for account in cluster.accounts if account.token.max_connections > 0]
     if limited:
         yield from (
@@ -69,9 +65,7 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
     for account in limited:
         on = {node: counts[account.key] for node, counts in clients.items() if counts.get(account.key)}
         yield from _clients(cluster, account, on, most_percent)
-    streams: dict[str, list[Stream]] = {}
-    for stream in cluster.streams:
-        streams.setdefault(stream.account, []).append(stream)
+    streams = by_key((stream.account, stream) for stream in cluster.streams)
     locked = (each.key for each in cluster.accounts if each.token.max_connections == 0 and each.key in streams)
     holders = account_holders(cluster, locked)
     for account in cluster.accounts:

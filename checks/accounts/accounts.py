@@ -37,7 +37,7 @@ from symphony_doctor.api import (
     is_account_key,
     known,
 )
-from symphony_doctor.internal_api import with_condition
+from symphony_doctor.internal_api import items_of, require, with_condition
 
 from ..common.deletions import partial_deletions
 from ..common.ongoing_complaints import duration
@@ -83,8 +83,7 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
 
     Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` shows the account for every server.
     """
-    values, gaps = known(cluster, lambda node: node.accounts)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.accounts)
     unread = [node.name for node in cluster.nodes if isinstance(node.accounts, Missing) and node.is_up]
     # another node may have the JWT of an account with streams; where all nodes were read, AC005 reports it
     owners = {stream.account for stream in cluster.streams if stream.assigned or stream.by_leader} if unread else ()
@@ -379,7 +378,7 @@ def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> 
     held: dict[str, list[str]] = {}
     keys = frozenset(accounts)
     for node in cluster.nodes:
-        for file in node.account_files.value if isinstance(node.account_files, Seen) else ():
+        for file in items_of(node.account_files):
             if file.account in keys:
                 held.setdefault(node.name, []).append(file.path(node.account_files.where))
     nodes = tuple(held)

@@ -20,9 +20,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     on_each,
 )
+from symphony_doctor.internal_api import gaps_of
 
 from ..common.deletions import Deletion, partial_deletions
 from ..common.wording import DIVIDED, listing, token_words, verb
@@ -57,7 +57,7 @@ def account_deleted_partly(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` shows the account for no server, or for all.
     """
-    yield from known(cluster, lambda node: node.accounts)[1]
+    yield from gaps_of(cluster, Kind.ACCOUNTS)
     for deletion in partial_deletions(cluster):
         yield _finding(cluster, deletion)
 

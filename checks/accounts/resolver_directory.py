@@ -22,9 +22,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     plural,
 )
+from symphony_doctor.internal_api import require
 
 from ..remedies.commands import edit, read_log
 
@@ -54,10 +54,8 @@ def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: after the resolver's interval, 2 minutes by default, `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''`
     shows the account for every server.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
-    accounts, gaps = known(cluster, lambda node: node.accounts)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
+    accounts = yield from require(cluster, lambda node: node.accounts)
     for each in cluster.nodes:
         if isinstance(each.accounts, Missing) and _is_empty_list(each.accounts):
             yield _lists_nothing(each.name, each.accounts)

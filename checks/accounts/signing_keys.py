@@ -17,9 +17,9 @@ from symphony_doctor.api import (
     Subject,
     Token,
     check,
-    known,
     plural,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.trust import account_issuers, accounts_with_streams, partly_listed_keys, retired_keys
 from ..common.wording import DIVIDED, account_words, listing, short_key, verb
@@ -56,10 +56,8 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: a user of each account can log in through every node after a restart.
     """
-    operators, gaps = known(cluster, lambda node: node.operator)
-    yield from gaps
-    claims, gaps = known(cluster, lambda node: node.account_claims)
-    yield from gaps
+    operators = yield from require(cluster, lambda node: node.operator)
+    claims = yield from require(cluster, lambda node: node.account_claims)
     for key, (lacking, listed) in partly_listed_keys(cluster).items():
         yield _partly_listed(cluster, key, lacking, listed[0])
     used = accounts_with_streams(cluster)

@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     Seen,
     Subject,
 )
+from symphony_doctor.internal_api import by_key
 
 from ..remedies.commands import RESTART, WAIT, restart
 from .wording import listing, verb
@@ -30,9 +31,7 @@ PORT_NAMES = {Port.CLIENT: "client", Port.ROUTE: "route", Port.WEBSOCKET: "WebSo
 
 def by_issuer(chains: Iterable[IncompleteChain]) -> Iterator[list[IncompleteChain]]:
     """Group chains by the CA certificate that they lack."""
-    groups: dict[str, list[IncompleteChain]] = {}
-    for each in chains:
-        groups.setdefault(each.chain.signers[-1].name, []).append(each)
+    groups = by_key((each.chain.signers[-1].name, each) for each in chains)
     return iter(groups.values())
 
 

@@ -7,6 +7,7 @@ from statistics import median
 
 from msgspec import Struct
 from symphony_doctor.api import ClientConnection, Cluster, Gap, Missing, Reason, Server, known
+from symphony_doctor.internal_api import by_key
 
 
 class ClientAddress(Struct, frozen=True):
@@ -42,9 +43,7 @@ _REGULAR = 0.75
 
 def is_health_check(origin: ClientAddress, failed: list[ClientConnection]) -> bool:
     """Tell whether attempts come at regular intervals on most nodes. One address can have several checkers."""
-    starts: dict[str, list[float]] = {}
-    for each in failed:
-        starts.setdefault(origin.nodes[each], []).append(each.started_at)
+    starts = by_key((origin.nodes[each], each.started_at) for each in failed)
     return 2 * sum(len(times) for times in starts.values() if _is_regular(times)) >= len(failed)
 
 

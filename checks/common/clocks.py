@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 from symphony_doctor.api import Cluster, Gap, Iterator, Missing, Node, Seen, State
-from symphony_doctor.internal_api import read_at
+from symphony_doctor.internal_api import items_of, read_at
 
 
 def is_young(cluster: Cluster, name: str, seconds: float) -> bool:
@@ -66,6 +66,5 @@ def _differ(one: Clock, other: Clock, most: float) -> bool:
 
 def last_start(node: Node) -> float:
     """Return when the server of a node was last started, by the server or its log, in Unix seconds; 0 if unknown."""
-    logs = node.log.value if isinstance(node.log, Seen) else ()
     reported = node.server.value.started_at if isinstance(node.server, Seen) else 0.0
-    return max((reported, *(log.started_at or 0.0 for log in logs)))
+    return max((reported, *(log.started_at or 0.0 for log in items_of(node.log))))

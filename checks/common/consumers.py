@@ -18,9 +18,8 @@ from symphony_doctor.api import (
     Stream,
     StreamState,
     Subject,
-    known,
 )
-from symphony_doctor.internal_api import reported_at
+from symphony_doctor.internal_api import reported_at, require
 
 from ..remedies.commands import show
 from .retention import led_state
@@ -50,8 +49,7 @@ class Reader(Struct, frozen=True):
 
 def consumer_gaps(cluster: Cluster) -> Iterator[Gap]:
     """Yield the servers of which not all consumers are known."""
-    servers, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    servers = yield from require(cluster, lambda node: node.jetstream)
     yield from (
         Gap(node, seen.value.consumers_lacking)
         for node, seen in sorted(servers.items())

@@ -6,6 +6,7 @@ from itertools import combinations
 
 from msgspec import Struct
 from symphony_doctor.api import Cluster, Evidence, Iterator, Missing, Node, Reason, Route, Seen, Server
+from symphony_doctor.internal_api import items_of
 
 
 class RouteEnd(Struct, frozen=True):
@@ -47,7 +48,7 @@ def expected_connections(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> t
     pinned = frozenset(account for route in routes for account in route.accounts)
     if None in sizes:
         # a bundle of an earlier release: the other routes are the measure
-        every = (route for node in cluster.nodes if isinstance(node.routes, Seen) for route in node.routes.value)
+        every = (route for node in cluster.nodes for route in items_of(node.routes))
         return pinned, max(route.connections - len(route.accounts) for route in every)
     return pinned | ({end.server.system_account or "" for end in pair} - {""}), max(filter(None, sizes), default=1)
 

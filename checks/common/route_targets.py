@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Seen,
     is_address,
 )
+from symphony_doctor.internal_api import items_of
 
 _REFUSED_WITHIN = 2.0
 """Seconds in which a busy server reads that its route was refused."""
@@ -59,10 +60,9 @@ def route_port(node: Node) -> int | None:
 def address_of(cluster: Cluster, name: str) -> str | None:
     """Return the route address of a node, as any node is configured with it."""
     for node in cluster.nodes:
-        if isinstance(node.configured_routes, Seen):
-            for route in node.configured_routes.value:
-                if route.targets == (name,):
-                    return route.address
+        for route in items_of(node.configured_routes):
+            if route.targets == (name,):
+                return route.address
     return None
 
 
@@ -115,12 +115,7 @@ def is_misspelt(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
     """
     if not isinstance(route.probe, Missing) or route.probe.reason is not Reason.UNRESOLVED or not route.targets:
         return False
-    every = (
-        each
-        for node in cluster.nodes
-        if isinstance(node.configured_routes, Seen)
-        for each in node.configured_routes.value
-    )
+    every = (each for node in cluster.nodes for each in items_of(node.configured_routes))
     answering = {target for each in every if isinstance(each.probe, Seen) for target in each.targets}
     return answering.issuperset(route.targets) and not any(
         is_dialled(node, other) for node, other in _ends(cluster, name, route)

@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
+from symphony_doctor.internal_api import items_of
 
 from ..remedies.commands import RESTART
 from .wording import listing
@@ -117,7 +118,7 @@ def account_holders(cluster: Cluster, keys: Iterable[str]) -> dict[str, tuple[st
     """Return the nodes that have a JWT of each of some accounts."""
     holders: dict[str, dict[str, None]] = {key: {} for key in keys}
     for node in cluster.nodes if holders else ():
-        for each in node.account_claims.value if isinstance(node.account_claims, Seen) else ():
+        for each in items_of(node.account_claims):
             if each.key in holders:
                 holders[each.key][node.name] = None
     return {key: tuple(nodes) for key, nodes in holders.items()}
@@ -127,7 +128,7 @@ def account_issuers(cluster: Cluster) -> dict[str, set[str]]:
     """Return the keys that signed valid account JWTs, each with these accounts."""
     issuers: dict[str, set[str]] = {}
     for node in cluster.nodes:
-        for account in node.account_claims.value if isinstance(node.account_claims, Seen) else ():
+        for account in items_of(node.account_claims):
             if account.token.subject == account.key and account.token.signature_valid:
                 issuers.setdefault(account.token.issuer, set()).add(account.key)
     return issuers

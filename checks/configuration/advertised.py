@@ -17,8 +17,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import items_of, require
 
 from ..common.wording import listing, verb
 from ..remedies.commands import configure, edit
@@ -49,8 +49,7 @@ def advertise_address(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: the greeting of each server (`nc HOST PORT`) lists the addresses of all nodes in connect_urls.
     """
-    _, gaps = known(cluster, lambda node: node.configured("client_advertise", "cluster.advertise"))
-    yield from gaps
+    yield from require(cluster, lambda node: node.configured("client_advertise", "cluster.advertise"))
     owners = {node.name: _client_addresses(cluster, node) for node in cluster.nodes}
     found: dict[tuple[str, str], list[EvidenceEntry]] = {}
     for node in cluster.nodes:
@@ -158,8 +157,7 @@ def _client_addresses(cluster: Cluster, node: Node) -> tuple[_Address, ...]:
     hosts: list[str | None] = [
         _split(route.address, None)[0]
         for other in cluster.nodes
-        if isinstance(other.configured_routes, Seen)
-        for route in other.configured_routes.value
+        for route in items_of(other.configured_routes)
         if route.targets == (node.name,)
     ]
     if isinstance(node.nats_config, Seen):

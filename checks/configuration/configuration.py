@@ -37,12 +37,11 @@ from symphony_doctor.api import (
     SymphonyConfig,
     check,
     first_problem,
-    known,
     missing_certificates,
     on_each,
     path_argument,
 )
-from symphony_doctor.internal_api import one_sample, with_condition
+from symphony_doctor.internal_api import items_of, one_sample, require, with_condition
 
 from ..common.terminating import terminating
 from ..common.wording import DIVIDED, STORE_FAILS
@@ -214,8 +213,7 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists the node.
     """
-    values, gaps = known(cluster, lambda node: node.jetstream_enabled)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.jetstream_enabled)
     for node in cluster.nodes:
         seen = values.get(node.name)
         if seen is None or seen.value:
@@ -412,11 +410,10 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _refused_reload(node: Node) -> LogEvent | None:
     """Return the reload that a server refused, if it was the last one since its start."""
-    logs = node.log.value if isinstance(node.log, Seen) else ()
     return next(
         (
             event
-            for log in logs
+            for log in items_of(node.log)
             if not log.stopped
             for event in log.events
             if event.kind is LogKind.RELOAD and event.count

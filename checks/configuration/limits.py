@@ -19,10 +19,9 @@ from symphony_doctor.api import (
     Subject,
     check,
     groups,
-    known,
     size_words,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import one_sample, require
 
 from ..common.streams import largest_reservations
 from ..common.terminating import known_of_staying
@@ -274,8 +273,7 @@ def resolver_type(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` gets an answer from every server.
     """
-    configs, gaps = known(cluster, lambda node: node.configured("resolver.type", "resolver.dir"))
-    yield from gaps
+    configs = yield from require(cluster, lambda node: node.configured("resolver.type", "resolver.dir"))
     for node, seen in sorted(configs.items()):
         resolver = seen.value.resolver
         # without an operator there are no accounts to resolve: what the file lacks then is CF006's

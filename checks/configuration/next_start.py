@@ -18,10 +18,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     separating_settings,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import gaps_of, one_sample
 
 from ..common.wording import DIVIDED, listing, short_key, verb
 from ..remedies.commands import with_action
@@ -65,8 +64,7 @@ def next_start_separates(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor ok-to-stop NODE`.
     """
-    yield from known(cluster, lambda node: node.nats_config)[1]
-    yield from known(cluster, lambda node: node.server)[1]
+    yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.SERVER)
     for node in cluster.nodes:
         found = {each.key: each for each in separating_settings(cluster, node)}
         identity = tuple(found.pop(key) for key in _IDENTITY if key in found)

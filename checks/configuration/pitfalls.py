@@ -17,8 +17,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import listing
 from ..remedies.commands import DURATION, configure, edit
@@ -47,8 +47,7 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no CF010.
     """
-    configs, gaps = known(cluster, lambda node: node.nats_config)
-    yield from gaps
+    configs = yield from require(cluster, lambda node: node.nats_config)
     found: dict[tuple[str, str, str], dict[str, ConfigPitfall]] = {}
     for node, seen in sorted(configs.items()):
         if seen.value.unknown:

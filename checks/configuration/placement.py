@@ -13,9 +13,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     replicas_wanted,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import IDENTITY, listing
 from ..remedies.commands import edit
@@ -45,8 +45,7 @@ def placement_tags(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats kv add test --replicas 3` creates a bucket. Remove it with `nats kv del test`.
     """
-    configs, gaps = known(cluster, lambda node: node.configured("jetstream.unique_tag", "server_tags"))
-    yield from gaps
+    configs = yield from require(cluster, lambda node: node.configured("jetstream.unique_tag", "server_tags"))
     wanted = replicas_wanted(cluster.size)
     prefixes = {_prefix(seen.value) for seen in configs.values()}
     # the meta leader decides by its own setting: nodes that differ are reported by CF009

@@ -19,13 +19,12 @@ from symphony_doctor.api import (
     NatsConfig,
     Remedy,
     Same,
-    Seen,
     Severity,
     Subject,
     SymphonyConfig,
     check,
-    known,
 )
+from symphony_doctor.internal_api import items_of, require
 
 from ..common.route_targets import host_of
 from ..common.wording import listing
@@ -71,10 +70,8 @@ def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `ss -ltn` on that host shows every port once, and `symphony-doctor run` shows no CF007.
     """
-    nats, gaps = known(cluster, lambda node: node.configured("cluster.routes", *_LISTENING))
-    yield from gaps
-    symphony, gaps = known(cluster, lambda node: node.symphony_config)
-    yield from gaps
+    nats = yield from require(cluster, lambda node: node.configured("cluster.routes", *_LISTENING))
+    symphony = yield from require(cluster, lambda node: node.symphony_config)
     configs = {node: seen.value for node, seen in nats.items()}
     together = _all_on_one_host([_configured(config) for config in configs.values()])
     advertised = {node: _route_hosts(cluster, node) for node in configs}
@@ -201,8 +198,7 @@ def _route_hosts(cluster: Cluster, name: str) -> frozenset[str]:
         frozenset(
             host_of(route.address).lower()
             for node in cluster.nodes
-            if isinstance(node.configured_routes, Seen)
-            for route in node.configured_routes.value
+            for route in items_of(node.configured_routes)
             if route.targets == (name,)
         )
         - LOOPBACK_HOSTS

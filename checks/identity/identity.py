@@ -23,9 +23,9 @@ from symphony_doctor.api import (
     Subject,
     check,
     groups,
-    known,
     plural,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import differing, listing, short_key, side_by_side, token_words, usual, verb
 from ..remedies.commands import READ_ALL
@@ -64,8 +64,7 @@ def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no ID001, and ROUTEZ of every server lists all others.
     """
-    values, gaps = known(cluster, lambda node: node.operator)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.operator)
     grouped = groups(values, lambda operator: frozenset(operator.keys))
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
         return
@@ -111,8 +110,7 @@ def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows one meta leader for all nodes.
     """
-    values, gaps = known(cluster, lambda node: node.system_account)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.system_account)
     grouped = groups(values, lambda account: account)
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
         return
@@ -156,10 +154,8 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows none of ID001 to ID004.
     """
-    operators, gaps = known(cluster, lambda node: node.operator)
-    yield from gaps
-    systems, gaps = known(cluster, lambda node: node.system_account)
-    yield from gaps
+    operators = yield from require(cluster, lambda node: node.operator)
+    systems = yield from require(cluster, lambda node: node.system_account)
     identities = {
         node.name: frozenset({*operators[node.name].value.keys, systems[node.name].value, *_preloaded(node)})
         for node in cluster.nodes

@@ -29,6 +29,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.trust import DAY, account_flaw, operator_flaw, validity
 from ..common.wording import listing, short_key, token_words
@@ -58,10 +59,8 @@ def jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no ID005.
     """
-    configs, gaps = known(cluster, lambda node: node.nats_config)
-    yield from gaps
-    symphony, gaps = known(cluster, lambda node: node.symphony_config)
-    yield from gaps
+    configs = yield from require(cluster, lambda node: node.nats_config)
+    symphony = yield from require(cluster, lambda node: node.symphony_config)
     flaws: dict[tuple[str, str], list[EvidenceEntry]] = {}
     for name, seen in configs.items():
         yield from (Gap(name, each) for each in _unread(seen.value))
@@ -146,10 +145,8 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
 
     Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` lists the account on every server.
     """
-    operators, gaps = known(cluster, lambda node: node.operator)
-    yield from gaps
-    claims, gaps = known(cluster, lambda node: node.account_claims)
-    yield from gaps
+    operators = yield from require(cluster, lambda node: node.operator)
+    claims = yield from require(cluster, lambda node: node.account_claims)
     if isinstance(cluster.credentials, Seen):
         yield from _credentials(cluster.credentials.value, cluster.observed_at, soon_days)
         yield from _refused_credentials(cluster, cluster.credentials.value)

@@ -17,8 +17,8 @@ from symphony_doctor.api import (
     Token,
     check,
     groups,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import DIVIDED, differing, listing, model_of, short_key, side_by_side, token_words, usual
 from ..remedies.commands import edit, with_action
@@ -51,8 +51,7 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
-    values, gaps = known(cluster, lambda node: node.preload)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.preload)
     grouped = groups(values, _preloaded)
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
         return

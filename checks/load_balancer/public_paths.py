@@ -28,7 +28,7 @@ from symphony_doctor.api import (
     check,
     is_address,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import items_of, one_sample
 
 from ..common.wording import DOWN, SLOW_SERVER, listing
 from .common import SOURCE
@@ -216,7 +216,7 @@ def _works(cluster: Cluster, node: Node, protocol: Protocol) -> bool | None:
 
 def _has_strangers(cluster: Cluster) -> bool:
     """Tell whether a load balancer's file forwards to an address that is not a node."""
-    balancers = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
+    balancers = items_of(cluster.load_balancers)
     pools = (pool for each in balancers if isinstance(each.content, Seen) for pool in each.content.value.pools)
     return any(not server.nodes for pool in pools if isinstance(pool.service, Seen) for server in pool.servers)
 
@@ -226,8 +226,7 @@ def _reload(cluster: Cluster, path: ClientPath, failure: Failure) -> tuple[Remed
     if not failure.is_unforwarded:
         return ()
     title = "Reload the load balancer: it keeps the old addresses of nodes until it resolves their names again"
-    balancers = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
-    read = next((each.content for each in balancers if each.path == path.file), None)
+    read = next((each.content for each in items_of(cluster.load_balancers) if each.path == path.file), None)
     if not isinstance(read, Seen) or read.value.program not in _RELOADED:
         return (Remedy(title, ()),)
     if all(is_address(server.host or "::") for pool in read.value.pools for server in pool.servers):
@@ -308,5 +307,4 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
 
 
 def _certificates(node: Node) -> list[Certificate]:
-    ports = node.certificates.value if isinstance(node.certificates, Seen) else ()
-    return [each.certificate.value for each in ports if isinstance(each.certificate, Seen)]
+    return [each.certificate.value for each in items_of(node.certificates) if isinstance(each.certificate, Seen)]

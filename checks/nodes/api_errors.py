@@ -20,6 +20,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.retention import setting
 from ..common.samples import seconds_between
@@ -66,8 +67,7 @@ def api_requests_refused(
 
     Verify: the number of errors in `nats account info` no longer grows.
     """
-    values, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.jetstream)
     for name, seen in values.items():
         if seen.value.enabled and seen.value.api is None:
             yield Gap(name, Missing(State.NOT_ASKED, "an earlier release did not read the API counters", seen.where))

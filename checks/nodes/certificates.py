@@ -22,8 +22,8 @@ from symphony_doctor.api import (
     Subject,
     check,
     incomplete_chains,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.chains import PORT_NAMES, by_issuer, chain_finding
 from ..common.trust import renew, validity
@@ -51,8 +51,7 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
     Verify: `openssl x509 -noout -dates -in FILE` for the file, and `symphony-doctor run` for the ports. (`openssl
     s_client` sees route, WebSocket and UI ports; a client port sends a greeting before TLS.)
     """
-    values, gaps = known(cluster, lambda node: node.certificates)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.certificates)
     found: dict[tuple[str, str], tuple[Certificate, list[tuple[str, PortCertificate]]]] = {}
     for name, seen in sorted(values.items()):
         for entry in seen.value:
@@ -187,8 +186,7 @@ def tls_chain(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `grep -c 'BEGIN CERTIFICATE' FILE` counts at least 2, and `symphony-doctor run` logs in on that node.
     """
-    values, gaps = known(cluster, lambda node: node.certificates)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.certificates)
     for name, seen in sorted(values.items()):
         unread = (each.certificate for each in seen.value if each.port is not Port.ROUTE)
         yield from (Gap(name, each) for each in unread if isinstance(each, Missing) and not each.is_absence)

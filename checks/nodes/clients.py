@@ -20,8 +20,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import DIVIDED, listing, short_key
@@ -66,8 +66,7 @@ def clients_refused(
 
     Verify: the client works, and the number of its closed connections no longer grows.
     """
-    found, gaps = known(cluster, lambda node: node.lost_clients)
-    yield from gaps
+    found = yield from require(cluster, lambda node: node.lost_clients)
     causes: dict[_Cause, list[tuple[str, LostClient]]] = {}
     for node, seen in sorted(found.items()):
         for client in seen.value:
@@ -198,8 +197,7 @@ def client_tls(cluster: Cluster, *, least_attempts: float = 3, recent_seconds: f
 
     Verify: the clients work, and the log contains no further handshake errors.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
     failed: dict[str, dict[str, list[LogEvent]]] = {}
     for node, event in recent_events(cluster, logs, LogKind.CLIENT_TLS, recent_seconds):
         failed.setdefault(event.about, {}).setdefault(node, []).append(event)
@@ -268,8 +266,7 @@ def client_permissions(
 
     Verify: the client works, and the log contains no further violation.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
     denied: dict[str, dict[str, list[tuple[str, LogEvent]]]] = {}
     for node, event in recent_events(cluster, logs, LogKind.CLIENT_DENIED, recent_seconds):
         if event.about and not event.about.startswith(_OPERATORS):

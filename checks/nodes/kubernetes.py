@@ -30,7 +30,7 @@ from symphony_doctor.api import (
     keeps_name,
     known,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import gaps_of, one_sample, require
 
 from ..common.wording import listing, verb
 from ..remedies.commands import container_name, describe_container, report
@@ -77,8 +77,7 @@ def pod_restarting(
 
     Verify: `kubectl get pods` shows the pod as ready, and its restarts do not increase.
     """
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
+    pods = yield from require(cluster, lambda node: node.pod)
     fatal_lines = {each.name: fatal_line(each) for each in cluster.nodes if each.name in pods}
     for node, seen in pods.items():
         pod, last = seen.value, seen.value.last_exit
@@ -146,8 +145,7 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
         is_used = isinstance(config, Seen) and config.value.jetstream is not None and config.value.jetstream.enabled
         if is_used and isinstance(each.store, Missing) and each.store.reason is Reason.NOT_MOUNTED:
             yield _store_not_mounted(each.name, each.store.where)
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
+    pods = yield from require(cluster, lambda node: node.pod)
     stores, gaps = known(cluster, lambda node: node.store)
     yield from (gap for gap in gaps if gap.missing.reason is not Reason.NOT_MOUNTED)
     for node, store in stores.items():
@@ -208,8 +206,7 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl get pods -o wide` shows different machines.
     """
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
+    pods = yield from require(cluster, lambda node: node.pod)
     places: dict[tuple[str, str], list[str]] = {}
     for node, seen in pods.items():
         zone = seen.value.zone
@@ -258,8 +255,7 @@ def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl get pdb` lists it with one allowed disruption.
     """
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
+    pods = yield from require(cluster, lambda node: node.pod)
     open_pods = {}
     for node, seen in pods.items():
         if isinstance(seen.value.budgets, Missing):
@@ -303,8 +299,7 @@ def liveness_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl describe pod` shows the new probe.
     """
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
+    pods = yield from require(cluster, lambda node: node.pod)
     for node, seen in pods.items():
         probe = seen.value.liveness
         if probe is None or not probe.needs_quorum:
@@ -347,10 +342,8 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl describe service` or `kubectl describe ingress` shows the affinity.
     """
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
-    listeners, gaps = known(cluster, lambda node: node.listeners)
-    yield from gaps
+    pods = yield from require(cluster, lambda node: node.pod)
+    listeners = yield from require(cluster, lambda node: node.listeners)
     ports = {node: seen.value.websocket for node, seen in listeners.items()}
     yield from (Gap(node, port) for node, port in ports.items() if isinstance(port, Missing) and not port.is_absence)
     websockets = {node: port.value for node, port in ports.items() if isinstance(port, Seen)}
@@ -401,8 +394,7 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows the same names after a restart.
     """
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
+    pods = yield from require(cluster, lambda node: node.pod)
     replaced = {node: seen for node, seen in pods.items() if seen.value.workload and not keeps_name(seen.value)}
     names, gaps = known(cluster, lambda node: node.server_name)
     yield from (gap for gap in gaps if gap.node in replaced)
@@ -447,8 +439,7 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl get pods` lists all pods as ready.
     """
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
+    pods = yield from require(cluster, lambda node: node.pod)
     routes, route_gaps = known(cluster, lambda node: node.configured_routes)
     labels = {
         label for seen in routes.values() for each in seen.value for label in each.address.split(":")[0].split(".")
@@ -509,9 +500,8 @@ def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl describe ingress` lists the addresses of the pods for each rule.
     """
-    pods, gaps = known(cluster, lambda node: node.pod)
-    yield from gaps
-    yield from known(cluster, lambda node: node.listeners)[1]
+    pods = yield from require(cluster, lambda node: node.pod)
+    yield from gaps_of(cluster, Kind.LISTENERS)
     found: dict[tuple[IngressRoute, str, str], list[str]] = {}
     for node in (each for each in cluster.nodes if each.name in pods):
         routes = pods[node.name].value.ingress_routes

@@ -25,6 +25,7 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import AT_RISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
@@ -69,8 +70,7 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows a majority, and `nats server report jetstream` a leader.
     """
-    values, gaps = known(cluster, lambda node: node.running)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.running)
     down = _down(values)
     quorum = quorum_of(cluster)
     up = quorum.votes(quorum.members - {*down})

@@ -23,8 +23,8 @@ from symphony_doctor.api import (
     Subject,
     Unit,
     check,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import minute_words
 from ..remedies.commands import read_log
@@ -59,8 +59,7 @@ def server_crashing(
 
     Verify: `nats server list` shows an uptime that grows.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
     for node in cluster.nodes:
         fatal = fatal_line(node)
         is_second = fatal is not None and fatal.reason is FatalReason.ADDRESS_IN_USE and node.is_up

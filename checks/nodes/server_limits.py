@@ -28,10 +28,9 @@ from symphony_doctor.api import (
     Subject,
     Unit,
     check,
-    known,
     size_words,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import one_sample, require
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import FULL_DISK
@@ -70,10 +69,8 @@ def server_limit(
 
     Verify: `nats server list` shows the connections of each server.
     """
-    servers, gaps = known(cluster, lambda node: node.server)
-    yield from gaps
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    servers = yield from require(cluster, lambda node: node.server)
+    logs = yield from require(cluster, lambda node: node.log)
     for node, seen in sorted(servers.items()):
         used, limit = seen.value.connections, seen.value.max_connections
         if limit > 0 and 100 * used >= most_percent * limit:
@@ -194,8 +191,7 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
 
     Verify: `symphony-doctor run` on the node.
     """
-    values, gaps = known(cluster, lambda node: node.disk_waits)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.disk_waits)
     if not values:
         yield Gap(None, _NOT_HERE)
     for name, seen in sorted(values.items()):
@@ -265,8 +261,7 @@ def server_stalled(
 
     Verify: the log contains no further such lines.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
     stalls: dict[str, LogEvent] = {}
     for node, event in recent_events(cluster, logs, LogKind.STALLED, recent_seconds):
         is_ongoing = event.count >= least_stalls and event.lasted is not None and event.lasted >= least_seconds
@@ -304,8 +299,7 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
 
     Verify: `nats server list` shows less memory, and an uptime that grows.
     """
-    uses, gaps = known(cluster, lambda node: node.memory_use)
-    yield from gaps
+    uses = yield from require(cluster, lambda node: node.memory_use)
     if not uses:
         yield Gap(None, _NOT_HERE)
     for name, seen in sorted(uses.items()):

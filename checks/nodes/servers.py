@@ -31,7 +31,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import one_sample, require
 
 from ..common.clocks import THIS_MACHINE, Clock, electing, odd_clocks
 from ..common.wording import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, STORE_FAILS, STORE_OUTDATED, differing, listing, verb
@@ -92,8 +92,7 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
 
     Verify: `nats server request jetstream-health` returns ok.
     """
-    values, gaps = known(cluster, lambda node: node.health)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.health)
     young = {gap.node: gap for gap in electing(cluster, settling_seconds)}
     earlier = known(cluster.earlier.value, lambda node: node.health)[0] if isinstance(cluster.earlier, Seen) else {}
     for node, seen in sorted(values.items()):
@@ -169,8 +168,7 @@ def changes_not_applied(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server request jetstream-health` returns ok.
     """
-    values, gaps = known(cluster, lambda node: node.meta_group)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.meta_group)
     for name, seen in sorted(values.items()):
         if waiting := seen.value.stuck_changes:
             yield Finding(
@@ -208,8 +206,7 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows one version.
     """
-    values, gaps = known(cluster, lambda node: node.version)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.version)
     versions = {node: seen.value for node, seen in values.items()}
     grouped = groups(values, lambda version: version)
     if len(grouped) < 2:  # noqa: PLR2004 - one version is none too many
@@ -259,8 +256,7 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
 
     Verify: `timedatectl` on the node shows 'System clock synchronized: yes'.
     """
-    values, gaps = known(cluster, _clock)
-    yield from gaps
+    values = yield from require(cluster, _clock)
     clocks = {node: Clock(seen.value.clock_offset, seen.value.round_trip / 2) for node, seen in sorted(values.items())}
     odd, reference = odd_clocks(clocks, most_seconds)
     if not odd:
@@ -340,8 +336,7 @@ def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[F
 
     Verify: the column Slow of `nats server list` does not increase.
     """
-    values, gaps = known(cluster, lambda node: node.server)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.server)
     for node, seen in sorted(values.items()):
         days = max(1.0, (cluster.observed_at - seen.value.started_at) / _DAY)
         if seen.value.slow_consumers > most_per_day * days:

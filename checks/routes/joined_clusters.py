@@ -19,8 +19,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import by_key, gaps_of, items_of
 
 from ..common.wording import listing, verb
 from ..remedies.commands import PREPARED_START, STOP, WAIT, open_file
@@ -52,20 +52,13 @@ def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` and ROUTEZ show the servers of this cluster only.
     """
-    _, gaps = known(cluster, lambda node: node.routes)
-    yield from gaps
-    _, gaps = known(cluster, lambda node: node.configured_routes)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.ROUTES, Kind.CONFIGURED_ROUTES)
     foreign = cluster.foreign_servers
     if not foreign:
         return
     names = [server.name for server in foreign]
     configured = [
-        (node.name, route)
-        for node in cluster.nodes
-        if isinstance(node.configured_routes, Seen)
-        for route in node.configured_routes.value
-        if route.is_foreign
+        (node.name, route) for node in cluster.nodes for route in items_of(node.configured_routes) if route.is_foreign
     ]
     addresses = sorted({route.address for _, route in configured})
     nodes = tuple(dict.fromkeys(name for name, _ in configured))
@@ -98,9 +91,7 @@ def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _separate(cluster: Cluster, configured: list[tuple[str, ConfiguredRoute]], names: list[str]) -> Remedy:
     """Remove the routes, and restart all nodes together: one that stays up tells the others of the foreign servers."""
     everyone = [node.name for node in cluster.nodes]
-    addresses: dict[str, list[str]] = {}
-    for name, route in configured:
-        addresses.setdefault(name, []).append(route.address)
+    addresses = by_key((name, route.address) for name, route in configured)
     commands: list[AnyStep] = []
     for name, found in addresses.items():
         commands += step(

@@ -22,8 +22,8 @@ from symphony_doctor.api import (
     State,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.route_targets import are_connected
 from ..common.wording import DOWN, ISOLATED, listing
@@ -65,10 +65,8 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows the same number of routes for every server.
     """
-    values, gaps = known(cluster, lambda node: node.running)
-    yield from gaps
-    names, gaps = known(cluster, lambda node: node.server_name)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.running)
+    names = yield from require(cluster, lambda node: node.server_name)
     up = [node for node in cluster.nodes if node.name in values and values[node.name].value.up and node.name in names]
     for node in up:
         if isinstance(node.routes, Missing) and not node.routes.is_absence:

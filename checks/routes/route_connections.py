@@ -18,11 +18,10 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import timing
+from symphony_doctor.internal_api import gaps_of, require, timing
 
 from ..common.route_pools import RouteEnd, counted_routes, expected_connections, lacks_connections, route_ends
 from ..common.samples import seconds_between
@@ -35,8 +34,8 @@ _MESSAGE_OVERHEAD = 64
 
 
 def _gaps(cluster: Cluster) -> Iterator[Gap]:
-    yield from known(cluster, counted_routes)[1]
-    yield from known(cluster, lambda node: node.server)[1]
+    yield from require(cluster, counted_routes)
+    yield from gaps_of(cluster, Kind.SERVER)
 
 
 @check(

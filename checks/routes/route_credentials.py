@@ -21,9 +21,8 @@ from symphony_doctor.api import (
     Subject,
     check,
     groups,
-    known,
 )
-from symphony_doctor.internal_api import is_refused_login
+from symphony_doctor.internal_api import is_refused_login, require
 
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
 from ..common.route_targets import are_connected, is_connected, nodes_apart
@@ -59,8 +58,7 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: the log shows no 'Authorization Violation', and ROUTEZ of the node lists all others.
     """
-    configs, gaps = known(cluster, lambda node: node.configured("cluster.authorization", "cluster.routes"))
-    yield from gaps
+    configs = yield from require(cluster, lambda node: node.configured("cluster.authorization", "cluster.routes"))
     settings, gaps = comparable_secrets(
         {name: tuple(filter(_concerns, seen.value.settings)) for name, seen in configs.items()},
         {name: seen.value.fingerprints for name, seen in configs.items()},

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import items_of, one_sample, require
 
 from ..common.route_pools import lacks_connections, route_ends
 from ..common.route_targets import (
@@ -73,8 +73,7 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: the log contains 'Cluster ready', and ROUTEZ of the node lists all others.
     """
-    values, gaps = known(cluster, lambda node: node.cluster_name)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.cluster_name)
     names = {node: seen.value for node, seen in values.items()}
     without = [
         node for node in cluster.nodes if isinstance(node.cluster_name, Missing) and node.cluster_name.is_absence
@@ -246,11 +245,10 @@ def _apart(cluster: Cluster) -> bool:
     pending = [cluster.nodes[0].name] if cluster.nodes else []
     neighbours: dict[str, set[str]] = {node.name: set() for node in cluster.nodes}
     for node in cluster.nodes:
-        if isinstance(node.configured_routes, Seen):
-            for route in node.configured_routes.value:
-                for target in neighbours.keys() & set(route.targets):
-                    neighbours[node.name].add(target)
-                    neighbours[target].add(node.name)
+        for route in items_of(node.configured_routes):
+            for target in neighbours.keys() & set(route.targets):
+                neighbours[node.name].add(target)
+                neighbours[target].add(node.name)
     while pending:
         at = pending.pop()
         if at not in reached:
@@ -286,8 +284,7 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nc -vz HOST PORT` from each other node, and `symphony-doctor run`.
     """
-    values, gaps = known(cluster, lambda node: node.configured_routes)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.configured_routes)
     local = {node.name: found for node in cluster.nodes if (found := _listens_locally(cluster, node)) is not None}
     yield from local.values()
     failing: dict[str, list[tuple[str, ConfiguredRoute, Missing]]] = {}
@@ -406,8 +403,7 @@ def _probe_or_correct(
         (
             route.address
             for node in cluster.nodes
-            if isinstance(node.configured_routes, Seen)
-            for route in node.configured_routes.value
+            for route in items_of(node.configured_routes)
             if isinstance(route.probe, Seen)
             and route.address != address
             and len(aims) == 1

@@ -19,9 +19,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     on_each,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.former_names import former_name
 from ..common.wording import listing
@@ -45,8 +45,7 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows every name once.
     """
-    values, gaps = known(cluster, lambda node: node.server_name)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.server_name)
     clustered = cluster.size > 1
     by_name: dict[str, list[str]] = {}
     for node in cluster.nodes:

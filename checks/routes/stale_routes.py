@@ -14,8 +14,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import gaps_of
 
 from ..common.route_targets import former_address, route_port, wrong_routes
 from ..common.wording import listing, verb
@@ -39,8 +39,7 @@ def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no RT005.
     """
-    _, gaps = known(cluster, lambda node: node.configured_routes)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.CONFIGURED_ROUTES)
     yield from _moved(cluster)
     stale: dict[str, list[EvidenceEntry]] = {}
     for node in cluster.nodes:

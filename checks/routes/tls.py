@@ -33,10 +33,9 @@ from symphony_doctor.api import (
     check,
     incomplete_chains,
     is_address,
-    known,
     on_each,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import items_of, one_sample, require
 
 from ..common.chains import by_issuer, chain_finding, nodes_of
 from ..common.handshakes import handshake_cause
@@ -82,10 +81,8 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `openssl s_client -connect HOST:PORT </dev/null | openssl x509 -noout -ext subjectAltName -dates`.
     """
-    sides, gaps = known(cluster, lambda node: node.route_tls)
-    yield from gaps
-    routes, gaps = known(cluster, lambda node: node.configured_routes)
-    yield from gaps
+    sides = yield from require(cluster, lambda node: node.route_tls)
+    routes = yield from require(cluster, lambda node: node.configured_routes)
     yield from _unseen(sides, routes)
     incomplete = [each for each in incomplete_chains(cluster) if each.on_routes and cluster.size > 1]
     found = [
@@ -390,7 +387,7 @@ def _lacks_usage(nodes: tuple[str, ...], places: dict[str, PortCertificate], rol
 
 def _of_routes(node: Node) -> tuple[PortCertificate, ...]:
     """Return the certificates of a node's routes; Symphony uses those of the client port where there are no others."""
-    entries = node.certificates.value if isinstance(node.certificates, Seen) else ()
+    entries = items_of(node.certificates)
     own = tuple(entry for entry in entries if entry.port is Port.ROUTE)
     return own or tuple(entry for entry in entries if entry.port is Port.CLIENT)
 

@@ -15,14 +15,12 @@ from symphony_doctor.api import (
     Node,
     Remedy,
     Same,
-    Seen,
     Severity,
     Subject,
     check,
     is_address,
-    known,
 )
-from symphony_doctor.internal_api import read_at
+from symphony_doctor.internal_api import items_of, read_at, require
 
 from ..common.clocks import last_start
 from ..common.ongoing_complaints import recent_events
@@ -70,8 +68,7 @@ def route_unstable(
 
     Verify: the log contains no further 'Router connection closed'.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
     servers = by_server_name(cluster)
     lost: dict[tuple[str, ...], list[tuple[str, LogEvent]]] = {}
     for name, event in recent_events(cluster, logs, LogKind.ROUTE_LOST, recent_seconds):
@@ -90,7 +87,7 @@ def _peer(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
     host = event.peer.strip("[]")
     if not is_address(host) or event.peer in by_server_name(cluster):
         return event.peer
-    routes = node.routes.value if isinstance(node.routes, Seen) else ()
+    routes = items_of(node.routes)
     if not any(route.details for route in routes):
         return _configured_at(cluster, node, host)
     since = read_at(cluster, node.routes) - (event.last_at or 0.0) + _LOG_PRECISION
@@ -100,7 +97,7 @@ def _peer(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
 
 def _configured_at(cluster: Cluster, node: Node, host: str) -> str | None:
     """Return the server name of the only node that a node has a route to at that host."""
-    routes = node.configured_routes.value if isinstance(node.configured_routes, Seen) else ()
+    routes = items_of(node.configured_routes)
     names = {name for route in routes if host_of(route.address) == host for name in route.targets} - {node.name}
     other = cluster.node(names.pop()) if len(names) == 1 else None
     return other.peer_name if other is not None else None

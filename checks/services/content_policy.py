@@ -26,6 +26,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
+from symphony_doctor.internal_api import by_key
 
 from ..common.policy_sources import Target, allows, any_of, target_of
 from ..common.wording import listing
@@ -154,9 +155,7 @@ def _undecided(policy: ContentPolicy, need: _Need) -> Gap:
 
 def _finding(placed: PoolInFile, page: Forwarding, blocked: list[tuple[ContentPolicy, _Need]]) -> Finding:
     features = list(dict.fromkeys(need.feature for _, need in blocked))
-    lacking: dict[tuple[str, PolicyScope, PolicyScope], list[str]] = {}
-    for policy, need in blocked:
-        lacking.setdefault((policy.where, need.scope, need.directive.scope), []).append(need.source)
+    lacking = by_key(((policy.where, need.scope, need.directive.scope), need.source) for policy, need in blocked)
     first = blocked[0][0].where
     steps = []
     for (where, scope, applied), sources in lacking.items():

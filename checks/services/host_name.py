@@ -27,9 +27,8 @@ from symphony_doctor.api import (
     Subject,
     check,
     is_address,
-    known,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import gaps_of, items_of, one_sample, require
 
 from ..common.wording import DIVIDED, listing
 from ..load_balancer.common import SOURCE, pools_of
@@ -68,15 +67,13 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `curl https://NAME/api/v1/ping` succeeds without -k, and an extension connects.
     """
-    configs, gaps = known(cluster, lambda node: node.symphony_config)
-    yield from gaps
+    configs = yield from require(cluster, lambda node: node.symphony_config)
     names = {each.value: each for seen in configs.values() for each in seen.value.host_names}
     if len(names) != 1:
         yield from (Gap(None, _NO_NAME),) if configs else ()
         return
     (name,) = names.values()
-    _, gaps = known(cluster, lambda node: node.certificates)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.CERTIFICATES)
     certificates = {node.name: found for node in cluster.nodes if (found := _certificate(node, name.value))}
     if wrong := [entry for is_valid, entry in certificates.values() if not is_valid]:
         yield _not_in_certificate(name, wrong)
@@ -85,7 +82,7 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield Gap(None, optional)
     pools = pools_of(cluster, Service.UI)[0] if isinstance(cluster.load_balancers, Seen) else []
     listeners = [each for placed in pools for use in placed.pool.used_by for each in use.listeners]
-    paths = cluster.client_paths.value if isinstance(cluster.client_paths, Seen) else ()
+    paths = items_of(cluster.client_paths)
     public = [each for each in paths if each.is_public and each.protocol is Protocol.HTTP and _is_domain(each.host)]
     if sites := _other_sites(name.value, listeners, public):
         yield _not_in_proxy(name, sites)
@@ -116,7 +113,7 @@ def _is_domain(host: str) -> bool:
 
 def _certificate(node: Node, name: str) -> tuple[bool, EvidenceEntry] | None:
     """Return whether extensions accept the certificate of the client port; ``None`` if there is none."""
-    ports = node.certificates.value if isinstance(node.certificates, Seen) else ()
+    ports = items_of(node.certificates)
     advertised = [each.host for each in node.ui.value.advertised] if isinstance(node.ui, Seen) else []
     for each in sorted(ports, key=lambda each: not each.live):
         if each.port is Port.CLIENT and isinstance(each.certificate, Seen) and each.certificate.value.names is not None:

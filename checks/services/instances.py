@@ -27,10 +27,9 @@ from symphony_doctor.api import (
     State,
     Subject,
     check,
-    known,
     on_each,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import one_sample, require
 
 from ..common.wording import DOWN, SLOW_SERVER, listing, verb
 from ..remedies.commands import WAIT, one_by_one, probe_address
@@ -57,8 +56,7 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `curl http://NODE:8080/api/v1/health` returns the same version on every node.
     """
-    answers, gaps = known(cluster, lambda node: node.ui)
-    yield from gaps
+    answers = yield from require(cluster, lambda node: node.ui)
     # builds of one release for two platforms can differ behind the plus sign
     versions = {node: seen.value.version.partition("+")[0] for node, seen in answers.items() if seen.value.version}
     lacking = [node for node in answers if node not in versions]
@@ -123,8 +121,7 @@ def advertised_nats_address(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nc HOST PORT` on the machine of an extension prints a line that begins with INFO.
     """
-    answers, gaps = known(cluster, lambda node: node.ui)
-    yield from gaps
+    answers = yield from require(cluster, lambda node: node.ui)
     failures: dict[str, dict[str, str]] = {}
     unknown: dict[Missing, None] = {}
     advertised = [

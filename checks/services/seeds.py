@@ -20,8 +20,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import listing
 
@@ -46,8 +46,7 @@ def seeds_readable(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `sudo -u nobody head -c 1 symphony.config` is denied, and the same command as Symphony's user is not.
     """
-    configs, gaps = known(cluster, lambda node: node.symphony_config)
-    yield from gaps
+    configs = yield from require(cluster, lambda node: node.symphony_config)
     found: dict[str, FileAccess] = {}
     unknown: dict[str, Missing] = {}
     for node in cluster.nodes:

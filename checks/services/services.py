@@ -25,12 +25,11 @@ from symphony_doctor.api import (
     Ui,
     UiAnswer,
     check,
-    known,
     on_each,
     plural,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import one_sample, require
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, listing, verb
@@ -79,10 +78,8 @@ def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `curl -i http://NODE:8080/api/v1/health` returns 200.
     """
-    answers, gaps = known(cluster, lambda node: node.ui)
-    yield from gaps
-    running, gaps = known(cluster, lambda node: node.running)
-    yield from gaps
+    answers = yield from require(cluster, lambda node: node.ui)
+    running = yield from require(cluster, lambda node: node.running)
     for node in cluster.nodes:
         seen = answers.get(node.name)
         # where nothing of a node is reached from here, its UI port is not either; an instance that answers is reached
@@ -186,8 +183,7 @@ def ui_origin_refused(
 
     Verify: reload the user interface; the log contains no further refusal.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
     refused = {
         node: event
         for node, event in recent_events(cluster, logs, LogKind.ORIGIN, recent_seconds)

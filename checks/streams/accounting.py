@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import reported_at, timing
+from symphony_doctor.internal_api import by_key, reported_at, timing
 
 from ..common.consumers import (
     UNUSABLE,
@@ -395,11 +395,7 @@ def _removing_limit(state: StreamState) -> str | None:
 
 
 def _mirrors(links: Links) -> dict[tuple[str, str], list[Stream]]:
-    found: dict[tuple[str, str], list[Stream]] = {}
-    for each in links:
-        if each.is_mirror:
-            found.setdefault((each.origin.account, each.origin.name), []).append(each.stream)
-    return found
+    return by_key(((each.origin.account, each.origin.name), each.stream) for each in links if each.is_mirror)
 
 
 def _removed(

@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     preflight_scaling,
     quorum_of,
 )
-from symphony_doctor.internal_api import is_new, reported_at
+from symphony_doctor.internal_api import gaps_of, is_new, reported_at
 
 from ..common.streams import subject_of
 from ..common.wording import DIVIDED, DOWN, ISOLATED, listing, verb
@@ -67,8 +67,7 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists all nodes as peers, and `nats stream info STREAM` all replicas.
     """
-    _, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.JETSTREAM)
     _, nameless = known(cluster, lambda node: node.server_name)
     yield from nameless
     quorum = quorum_of(cluster)

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import timing
+from symphony_doctor.internal_api import require, timing
 
 from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
@@ -90,8 +90,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
 
     Verify: `nats server report jetstream` marks one server as the leader.
     """
-    values, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.jetstream)
     if not values:
         yield from _by_listings(cluster)
     leaders = {node: seen.value.meta.leader for node, seen in values.items() if seen.value.meta is not None}
@@ -226,8 +225,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists only the nodes of the cluster.
     """
-    values, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.jetstream)
     names, nameless = known(cluster, lambda node: node.server_name)
     yield from nameless
     found = _leading(values, names) if values else _stored(cluster)

@@ -19,8 +19,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.clocks import last_start
 from ..common.ongoing_complaints import recent_events
@@ -59,8 +59,7 @@ def meta_leader_unstable(
 
     Verify: the log contains no further 'new metadata leader'.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
     found = {
         node: event
         for node, event in recent_events(cluster, logs, LogKind.META_LEADER, recent_seconds)

@@ -19,11 +19,10 @@ from symphony_doctor.api import (
     StreamConfig,
     StreamState,
     check,
-    known,
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import reported_at, timing
+from symphony_doctor.internal_api import gaps_of, reported_at, timing
 
 from ..common.clocks import is_young
 from ..common.ongoing_complaints import duration
@@ -82,8 +81,7 @@ def mirror_differs(
 
     Verify: `nats stream info STREAM` shows the same messages and sequences for the mirror and its origin.
     """
-    yield from known(cluster, lambda node: node.jetstream)[1]
-    yield from known(cluster, lambda node: node.server)[1]
+    yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER)
     comparison = _Comparison(cluster, behind_seconds, young_seconds)
     contents: dict[str | None, set[tuple[int, int]]] = {}
     for name, state in comparison.links.namesakes():

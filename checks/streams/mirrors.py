@@ -23,11 +23,10 @@ from symphony_doctor.api import (
     Subject,
     UpstreamState,
     check,
-    known,
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import read_at
+from symphony_doctor.internal_api import gaps_of, read_at, require
 
 from ..common.origins import DISCONNECTED, Link, Links, is_replaced
 from ..common.retention import led_state
@@ -77,10 +76,8 @@ def mirror_unhealthy(
 
     Verify: `nats stream info STREAM` as that user shows the mirror's lag and its last contact.
     """
-    _, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
-    servers, gaps = known(cluster, lambda node: node.server)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.JETSTREAM)
+    servers = yield from require(cluster, lambda node: node.server)
     nodes = by_server_name(cluster)
     states = states_before(cluster)
     existing, links = _existing(cluster), Links(cluster)

@@ -17,9 +17,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     size_words,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import DOWN, SLOW_SERVER, STORE_OUTDATED, listing, verb
 from ..remedies.commands import REPORT_JETSTREAM, read_log
@@ -57,10 +57,8 @@ def raft_overloaded(
 
     Verify: `nats server report jetstream` shows fewer streams and consumers, and `symphony-doctor run` no JS034.
     """
-    servers, gaps = known(cluster, lambda node: node.server)
-    yield from gaps
-    reported, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    servers = yield from require(cluster, lambda node: node.server)
+    reported = yield from require(cluster, lambda node: node.jetstream)
     crowded = {node: seen.value.ha_assets for node, seen in servers.items() if seen.value.ha_assets > most_groups}
     if crowded:
         yield _too_many(crowded, most_groups)

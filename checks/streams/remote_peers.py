@@ -14,10 +14,10 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    known,
     plural,
     quorum_of,
 )
+from symphony_doctor.internal_api import gaps_of
 
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.commands import REPORT_JETSTREAM, report
@@ -49,8 +49,7 @@ def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists only the nodes of the cluster.
     """
-    yield from known(cluster, lambda node: node.jetstream)[1]
-    yield from known(cluster, lambda node: node.server_name)[1]
+    yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER_NAME)
     quorum = quorum_of(cluster)
     if not quorum.remote:
         return

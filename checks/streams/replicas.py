@@ -25,12 +25,11 @@ from symphony_doctor.api import (
     Severity,
     Stream,
     check,
-    known,
     peer_id,
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import is_new, read_at, reported_at, timing
+from symphony_doctor.internal_api import is_new, read_at, reported_at, require, timing
 
 from ..common.clocks import is_young
 from ..common.samples import is_catching_up, replica_before, seconds_between, states_before, trend
@@ -92,8 +91,7 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
 
     Verify: `nats stream info STREAM` shows every replica current.
     """
-    values, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.jetstream)
     nodes = by_server_name(cluster)
     peers = {peer_id(name): node for name, node in nodes.items()}
     reported = {node: reported_accounts(seen) for node, seen in values.items()}

@@ -24,11 +24,11 @@ from symphony_doctor.api import (
     StreamState,
     Subject,
     check,
-    known,
     on_each,
     plural,
     size_words,
 )
+from symphony_doctor.internal_api import gaps_of, require
 
 from ..common.streams import largest_reservations, limit_of
 from ..common.wording import account_words
@@ -71,12 +71,9 @@ def storage_nearly_full(
 
     Verify: `nats server report jetstream`, `df -h` and `df -i` show free space.
     """
-    servers, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
-    stores, gaps = known(cluster, lambda node: node.store)
-    yield from gaps
-    _, gaps = known(cluster, lambda node: node.account_claims)
-    yield from gaps
+    servers = yield from require(cluster, lambda node: node.jetstream)
+    stores = yield from require(cluster, lambda node: node.store)
+    yield from gaps_of(cluster, Kind.ACCOUNT_CLAIMS)
     yield from _accounts(cluster, most_percent, full_percent)
     for node, jetstream in sorted(servers.items()):
         yield from _limits(cluster, node, jetstream, most_percent, full_percent)

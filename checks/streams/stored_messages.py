@@ -34,7 +34,7 @@ from symphony_doctor.api import (
     known,
     plural,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import items_of, one_sample
 
 from ..common.wording import DIVIDED, by_server_name, listing, verb
 from ..remedies.replicas import rebuild
@@ -161,7 +161,7 @@ def _numbers_agree(cluster: Cluster, copy: StoredCopy) -> bool:
     stream = cluster.stream(copy.account, copy.stream)
     if stream is None or not stream.by_leader or not stream.directories <= stream.listed_by:
         return False
-    held = (each for node in cluster.nodes if isinstance(node.streams, Seen) for each in node.streams.value)
+    held = (each for node in cluster.nodes for each in items_of(node.streams))
     states = (each.state for each in held if (each.account, each.config.name) == (copy.account, copy.stream))
     return len({each and (each.messages, each.last_sequence) for each in states}) == 1
 

@@ -31,11 +31,10 @@ from symphony_doctor.api import (
     Subject,
     Wait,
     check,
-    known,
     on_each,
     store_reason,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import items_of, one_sample, require
 
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, RESTART, open_file, together
@@ -99,7 +98,7 @@ def _failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[EvidenceEn
         reason = store_reason(problem)
         if reason is not None:
             found.setdefault(reason, []).append(EvidenceEntry(node.name, "HEALTHZ", "ok", problem))
-    for log in node.log.value if isinstance(node.log, Seen) else ():
+    for log in items_of(node.log):
         for event in log.events:
             is_recent = event.last_at is not None and cluster.observed_at - event.last_at < _RECENT
             if event.kind is LogKind.STORE and event.count and not log.stopped and (is_recent or not is_healthy):
@@ -138,7 +137,7 @@ def _unsupported(cluster: Cluster, node: Node) -> dict[StreamKey, EvidenceEntry]
         if isinstance(node.jetstream, Seen)
         else set()
     )
-    for log in node.log.value if isinstance(node.log, Seen) else ():
+    for log in items_of(node.log):
         for event in log.events:
             account, _, name = event.about.partition(" > ")
             if event.kind is LogKind.UNSUPPORTED and event.count and StreamKey(account, name) not in served:
@@ -211,8 +210,7 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows all replicas current.
     """
-    stores, gaps = known(cluster, lambda node: node.store)
-    yield from gaps
+    stores = yield from require(cluster, lambda node: node.store)
     users: dict[tuple[str, str], list[Node]] = {}
     known_as: dict[str, str] = {}
     for node in cluster.nodes:
@@ -276,8 +274,7 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `findmnt --target DIRECTORY` names the disk, and `nats server report jetstream` shows all streams.
     """
-    stores, gaps = known(cluster, lambda node: node.store)
-    yield from gaps
+    stores = yield from require(cluster, lambda node: node.store)
     places = {name: (seen.value.unmounted, seen.value.path) for name, seen in stores.items() if seen.value.unmounted}
     if not places:
         return
@@ -315,8 +312,7 @@ def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `findmnt --fstab --target DIRECTORY` names the disk.
     """
-    stores, gaps = known(cluster, lambda node: node.store)
-    yield from gaps
+    stores = yield from require(cluster, lambda node: node.store)
     mounts = {name: seen.value.not_at_boot for name, seen in sorted(stores.items()) if seen.value.not_at_boot}
     if not mounts:
         return
@@ -378,8 +374,7 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server request jetstream` shows the new store_dir.
     """
-    servers, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    servers = yield from require(cluster, lambda node: node.jetstream)
     found = {
         node.name: place
         for node in cluster.nodes

@@ -28,6 +28,7 @@ from symphony_doctor.api import (
     preflight_scaling,
     replicas_wanted,
 )
+from symphony_doctor.internal_api import gaps_of, require
 
 from ..common.wording import DIVIDED, DOWN, ISOLATED, LESS_REDUNDANT, UNCHANGEABLE, listing
 from ..remedies.commands import LIST_SERVERS, restart
@@ -77,8 +78,7 @@ def config_split(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories shows no JS010.
     """
-    values, gaps = known(cluster, lambda node: node.stream_directories)
-    yield from gaps
+    values = yield from require(cluster, lambda node: node.stream_directories)
     yield from _unread(values)
     streams = {(stream.account, stream.name): stream for stream in cluster.streams}
     for key, directories in _doubtful(values, streams).items():
@@ -234,8 +234,7 @@ def replicas_too_high(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats stream info STREAM` shows the replicas, all of them current.
     """
-    _, gaps = known(cluster, lambda node: node.streams)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.STREAMS)
     _, unrouted = known(cluster, lambda node: node.configured_routes)
     if len(unrouted) == cluster.size and not any(isinstance(node.jetstream, Seen) for node in cluster.nodes):
         yield from unrouted  # there may be more nodes

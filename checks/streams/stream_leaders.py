@@ -20,7 +20,7 @@ from symphony_doctor.api import (
     known,
     plural,
 )
-from symphony_doctor.internal_api import is_new, reported_at
+from symphony_doctor.internal_api import gaps_of, is_new, reported_at
 
 from ..common.clocks import electing
 from ..common.samples import seconds_between
@@ -75,8 +75,7 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
 
     Verify: `nats stream info STREAM` shows a leader.
     """
-    _, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.JETSTREAM)
     unanswered = {(each.account, name) for each in cluster.listings for name in each.unanswered}
     leaderless = [
         stream
@@ -148,8 +147,7 @@ def leader_moves(cluster: Cluster) -> Iterator[Finding | Gap]:
     if isinstance(cluster.earlier, Missing):
         yield Gap(None, cluster.earlier)
         return
-    _, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.JETSTREAM)
     moved = [*_moved_meta(cluster, cluster.earlier.value), *_moved_streams(cluster, cluster.earlier.value)]
     if moved:
         seconds, servers = seconds_between(cluster), by_server_name(cluster)

@@ -21,13 +21,12 @@ from symphony_doctor.api import (
     Stream,
     StreamKey,
     check,
-    known,
     plural,
     preflight_scaling,
     replicas_wanted,
     unlisted_accounts,
 )
-from symphony_doctor.internal_api import is_new, one_sample, read_at, with_condition
+from symphony_doctor.internal_api import gaps_of, is_new, one_sample, read_at, require, with_condition
 
 from ..common.streams import EXPIRED, STORED, members_of, subject_of
 from ..common.wording import (
@@ -85,8 +84,7 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats stream info STREAM` shows the replicas, all of them current.
     """
-    _, gaps = known(cluster, lambda node: node.streams)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.STREAMS)
     wanted = replicas_wanted(cluster.size)
     down = {node.name for node in cluster.nodes if node.is_down}
     off = {
@@ -166,10 +164,8 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: the directory is there, and `nats stream info STREAM` shows every replica current.
     """
-    held, gaps = known(cluster, lambda node: node.stream_directories)
-    yield from gaps
-    _, gaps = known(cluster, lambda node: node.streams)
-    yield from gaps
+    held = yield from require(cluster, lambda node: node.stream_directories)
+    yield from gaps_of(cluster, Kind.STREAMS)
     listed = set(held) | {
         node.name
         for node in cluster.nodes

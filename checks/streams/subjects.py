@@ -20,9 +20,9 @@ from symphony_doctor.api import (
     Stream,
     StreamConfig,
     check,
-    known,
     plural,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.consumers import Reader, consumer_info, consumer_subject, deliveries, delivery_gaps
 from ..common.origins import Link, Links
@@ -56,8 +56,7 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats request SUBJECT ''` returns the response of the service.
     """
-    servers, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
+    servers = yield from require(cluster, lambda node: node.jetstream)
     services: dict[str, dict[str, list[tuple[str, Responder]]]] = {}
     unknown = []
     for node, seen in sorted(servers.items()):

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Cluster, EvidenceEntry, Finding, Gap, Iterator, Kind, Remedy, Severity, check, known
+from symphony_doctor.api import Cluster, EvidenceEntry, Finding, Gap, Iterator, Kind, Remedy, Severity, check
+from symphony_doctor.internal_api import gaps_of
 
 from ..common.streams import subject_of
 from ..remedies.commands import show
@@ -27,8 +28,7 @@ def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats stream info STREAM` shows the former subjects.
     """
-    _, gaps = known(cluster, lambda node: node.streams)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.STREAMS)
     for stream in cluster.streams:
         if not any(path == "subjects.0" and value.startswith(_CLOSED) for path, value in stream.config.settings):
             continue

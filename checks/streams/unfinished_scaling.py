@@ -14,10 +14,10 @@ from symphony_doctor.api import (
     Risk,
     Severity,
     check,
-    known,
     mark_in,
     plural,
 )
+from symphony_doctor.internal_api import gaps_of
 
 from ..common.streams import subject_of
 
@@ -40,8 +40,7 @@ def scaling_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats stream info STREAM` shows the former retention, and no such key in the metadata.
     """
-    _, gaps = known(cluster, lambda node: node.streams)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.STREAMS)
     for stream in cluster.streams:
         mark = mark_in(stream.config)
         if mark is None:

@@ -18,6 +18,7 @@ from symphony_doctor.engine.run import Outcome
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.check import Because, Check, Same
 from symphony_doctor.model.finding import Finding, Severity, Subject, account_of
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding
 
 DOCS = "docs/rules.md#{}"
@@ -81,9 +82,7 @@ def _identified(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
 
 def _named(code: str, findings: Iterable[Finding]) -> Iterator[tuple[str, Finding]]:
     """Give each finding an id of its own: of several on one subject the nodes tell them apart, then the title."""
-    by_id: dict[str, list[Finding]] = {}
-    for finding in findings:
-        by_id.setdefault(finding_id(code, finding), []).append(finding)
+    by_id = by_key((finding_id(code, finding), finding) for finding in findings)
     for name, several in by_id.items():
         if len(several) == 1:
             yield name, several[0]
@@ -106,9 +105,7 @@ class _Candidates:
     """The findings by code and by what must be shared with them, so that many of them are matched fast."""
 
     def __init__(self, found: Iterable[ReportedFinding]) -> None:
-        self._by_code: dict[str, list[ReportedFinding]] = {}
-        for item in found:
-            self._by_code.setdefault(item.code, []).append(item)
+        self._by_code = by_key((item.code, item) for item in found)
         self._tables: dict[Because, dict[_Shared, list[ReportedFinding]]] = {}
 
     def of(self, item: ReportedFinding, because: Because) -> Iterator[ReportedFinding]:
@@ -175,9 +172,7 @@ def _root_first(found: list[ReportedFinding], protecting: Collection[str]) -> tu
         name = (subject.account or "", _as_people_sort(subject.name))
         return (item.code not in protecting, -item.severity, -explained, item.code, *name, item.id)
 
-    children: dict[str | None, list[ReportedFinding]] = {}
-    for item in found:
-        children.setdefault(item.cause, []).append(item)
+    children = by_key((item.cause, item) for item in found)
     ordered: list[ReportedFinding] = []
     pending = [sorted(children.get(None, ()), key=rank, reverse=True)]
     while pending:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.finding import Severity, Subject, account_of
 from symphony_doctor.model.judging import Mute
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import MuteResult, MuteState, Report, ReportedFinding, Status
 
 
@@ -47,10 +48,7 @@ class _Trees:
 
     def __init__(self, findings: tuple[ReportedFinding, ...]) -> None:
         self._by_id = {item.id: item for item in findings}
-        self._children: dict[str, list[str]] = {}
-        for item in findings:
-            if item.cause is not None:
-                self._children.setdefault(item.cause, []).append(item.id)
+        self._children = by_key((item.cause, item.id) for item in findings if item.cause is not None)
 
     def below(self, id_: str) -> Iterator[ReportedFinding]:
         """Yield a finding and all that it explains, each once."""

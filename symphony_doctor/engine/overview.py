@@ -11,6 +11,7 @@ from symphony_doctor.engine.verified import verified_of
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.jetstream import Replica
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
 from symphony_doctor.model.timeline import DAY, Timeline
 from symphony_doctor.timeline.episodes import timeline_of
@@ -64,7 +65,7 @@ def _leads(node: Node) -> bool:
 
 def _heard(node: Node, cluster: Cluster) -> Iterator[float]:
     """Yield when a node was heard: by the leaders of streams and of the meta group, and in its log."""
-    for log in node.log.value if isinstance(node.log, Seen) else ():
+    for log in items_of(node.log):
         if log.last_at is not None:
             yield log.last_at
     name = node.peer_name
@@ -137,8 +138,7 @@ def _denies(here: Node, there: Node) -> bool:
 
 
 def _configured(here: Node, there: Node) -> tuple[ConfiguredRoute, ...]:
-    routes = here.configured_routes.value if isinstance(here.configured_routes, Seen) else ()
-    return tuple(route for route in routes if there.name in route.targets)
+    return tuple(route for route in items_of(here.configured_routes) if there.name in route.targets)
 
 
 def _is_unaware(here: Node, there: Node) -> bool:

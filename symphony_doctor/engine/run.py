@@ -17,6 +17,7 @@ from symphony_doctor.model.cluster import CLUSTER_KINDS, NO_BACKUPS, Cluster, Ki
 from symphony_doctor.model.earlier_api import is_version_1, results_of, with_shell_lines
 from symphony_doctor.model.evidence import EvidenceMissing, Missing, Reason, State
 from symphony_doctor.model.finding import Finding, Gap
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.probe import is_probe_stream
 from symphony_doctor.model.report import CheckResult, Status
 
@@ -133,9 +134,7 @@ def _has_pods(cluster: Cluster) -> bool:
 
 def _reason(gaps: Iterable[Gap]) -> str:
     """Join the reasons, each with its nodes, without those that another reason for the same node contains."""
-    by_node: dict[str | None, list[str]] = {}
-    for gap in gaps:
-        by_node.setdefault(gap.node, []).append(gap.missing.why)
+    by_node = by_key((gap.node, gap.missing.why) for gap in gaps)
     nodes_by_why: dict[str, list[str]] = {}
     for node, every in by_node.items():
         for why in dict.fromkeys(every):

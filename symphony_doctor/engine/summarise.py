@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.explain import finding_id
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, account_of
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few, join_names, plural
 
@@ -76,9 +77,7 @@ def _nodes(item: ReportedFinding) -> tuple[str, ...]:
 def _groups(report: Report) -> list[_Group]:
     """Return the groups. The worst and largest one takes in the symptoms of other checks that share its place."""
     symptoms = [each for each in report.roots if each.symptom and each.severity > Severity.INFO]
-    by_code: dict[str, list[ReportedFinding]] = {}
-    for item in symptoms:
-        by_code.setdefault(item.code, []).append(item)
+    by_code = by_key((item.code, item) for item in symptoms)
     every = [group for items in by_code.values() for group in _divided(items, len(report.nodes))]
     every.sort(key=lambda group: (-max(each.severity for each in group.members), -len(group.members)))
     left = {each.id: each for each in symptoms}

@@ -17,6 +17,7 @@ from symphony_doctor.model.jetstream import (
     MetaGroup,
     MetaPeer,
 )
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.server import Health, Listener, LostClient, RaftLog, Route, RouteConnection, Server
 
 T = TypeVar("T")
@@ -307,9 +308,7 @@ def _listeners(varz: Varz) -> Iterator[Listener]:
 
 def routes(routez: Routez) -> tuple[Route, ...]:
     """Group ROUTEZ's connections by remote: a pool and the pinned accounts make several a remote."""
-    by_remote: dict[tuple[str, str], list[_RoutezRoute]] = {}
-    for route in routez.routes or ():
-        by_remote.setdefault((route.remote_name, route.remote_id), []).append(route)
+    by_remote = by_key(((route.remote_name, route.remote_id), route) for route in routez.routes or ())
     return tuple(
         Route(
             remote_name=name,

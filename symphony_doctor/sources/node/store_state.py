@@ -23,6 +23,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Position, Store, StoredConsumer, StreamDirectory
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.reason import Reason
@@ -68,12 +69,7 @@ def is_needed(files: Iterable[NodeFiles], observations: Iterable[Observation]) -
         return True
     # servers leave out the streams of accounts that they do not know
     served = {(stream.account, stream.config.name) for each in answered for stream in each.streams}
-    return any(
-        (each.account, each.name) not in served
-        for node in nodes
-        if isinstance(node.stream_directories, Seen)
-        for each in node.stream_directories.value
-    )
+    return any((each.account, each.name) not in served for node in nodes for each in items_of(node.stream_directories))
 
 
 def has_no_leader(observations: Iterable[Observation]) -> bool:
@@ -362,11 +358,11 @@ def _with_consumers(known: Container[tuple[str, str]], node: NodeFiles, files: F
 def _consumers(node: NodeFiles, files: FileSystem, known: Container[tuple[str, str]] = ()) -> Iterator[StoredConsumer]:
     """Yield the consumers of the first streams on a node that are not ``known``."""
     path = node.store.get().path
-    directories = node.stream_directories.value if isinstance(node.stream_directories, Seen) else ()
+    directories = items_of(node.stream_directories)
     streams = [each for each in directories if each.name and (each.account, each.name) not in known]
     for each in streams[:_MOST_STREAMS]:
         found = files.list_directory(f"{each.path(path)}/obs", MOST_ENTRIES)
-        for name in found.value if isinstance(found, Seen) else ():
+        for name in items_of(found):
             yield StoredConsumer(each.account, each.name, name)
 
 
@@ -445,9 +441,7 @@ def read_assignments(
 def _newest_snapshot(names: Evidence[tuple[str, ...]]) -> tuple[int, str]:
     """Return index and name of the newest snapshot of a Raft group; 0 and nothing where there is none."""
     found = [
-        (position, name)
-        for name in (names.value if isinstance(names, Seen) else ())
-        if (position := raft_state.snapshot_position(name)) is not None
+        (position, name) for name in items_of(names) if (position := raft_state.snapshot_position(name)) is not None
     ]
     if not found:
         return 0, ""
@@ -502,7 +496,7 @@ async def with_unused(
 
 
 def _logged_stores(node: NodeFiles) -> tuple[str, ...]:
-    logs = node.log.value if isinstance(node.log, Seen) else ()
+    logs = items_of(node.log)
     known = (
         {node.store.value.path, *(each.path for each in node.store.value.unused)}
         if isinstance(node.store, Seen)
