@@ -188,14 +188,6 @@ class NodeShell(Struct, frozen=True):
         """Return the shell that starts and stops the node: for a container, that of this machine."""
         return replace(self, place=replace(self.place, host=None)) if self._is_in_container else self
 
-    async def control(self, action: str) -> None:
-        """Start, stop or restart the node by its service manager."""
-        commands = self.control_commands(action)
-        if not commands or commands[0].startswith("#"):
-            raise self._failure(f"cannot {action} its pod. Check the permission to list pods", b"")
-        for command in commands:
-            await self.manager.run(command, what=f"{action} the service", seconds=CONTROL_SECONDS)
-
     async def maintain(self, command: str) -> None:
         """Run an operator's command where the service is controlled. Raises ``NodeFailed`` with its last lines."""
         lock = "." if self._is_in_container else self.directory

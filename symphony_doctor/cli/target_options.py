@@ -56,7 +56,6 @@ INVENTORY: Final = (
 _LOGIN: Final = OptionSet(
     "login",
     LoginOptions,
-    Option("-s", "--server", "servers", multiple=True, metavar="URL[,URL]", help="Client addresses of NATS servers."),
     Option(
         "--creds",
         multiple=True,
@@ -71,7 +70,7 @@ _LOGIN: Final = OptionSet(
     Option("--tlskey", metavar="FILE", type=UserPath(), help="Key file for --tlscert."),
 )
 
-ACCESS: Final = OptionSet(
+_HOSTS: Final = OptionSet(
     "target",
     Target,
     Option(
@@ -82,12 +81,17 @@ ACCESS: Final = OptionSet(
         help="Read the other nodes, too: through SSH, at the hosts that the routes name.",
     ),
     SUDO,
-    _LOGIN,
     Option("--timeout", type=DURATION, default=5.0, metavar="S", help="Timeout for each node.  [default: 5s]"),
 )
-"""How nodes and servers are reached."""
+ACCESS: Final = _HOSTS.plus(_LOGIN, *INVENTORY, NO_SEEDS)
+"""For a command whose arguments are the nodes."""
 
-NODES: Final = ACCESS.plus(
+NODES: Final = _HOSTS.plus(
+    _LOGIN.plus(
+        Option(
+            "-s", "--server", "servers", multiple=True, metavar="URL[,URL]", help="Client addresses of NATS servers."
+        )
+    ),
     Option(
         "--node",
         "nodes",

@@ -3,57 +3,43 @@
 from __future__ import annotations
 
 import os
-import secrets
-import sys
-import time
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_options import DEFAULT_SERVICE
+from symphony_doctor.changes.repair_options import DEFAULT_SERVICE, RepairOptions
 from symphony_doctor.cli.completion import complete_directory
-from symphony_doctor.cli.inventory import each_of, load_inventory, named_node
-from symphony_doctor.cli.options import DURATION
-from symphony_doctor.cli.repair_options import JOURNAL, SERVICE, by_name
-from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.cli.discovery import with_peers
+from symphony_doctor.cli.inventory import LoadedInventory, load_inventory, login_options_from, named_node, print_notices
+from symphony_doctor.cli.login import LoginOptions, log_in
+from symphony_doctor.cli.option_groups import GroupedCommand
+from symphony_doctor.cli.repair_options import (
+    ACCOUNT_ACCESS,
+    DRY_RUN,
+    SERVICE,
+    YES,
+    YES_DESTRUCTIVE,
+    by_name,
+    change_options,
+)
+from symphony_doctor.cli.request import Target
+from symphony_doctor.cli.target_options import ACCESS
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.request import Request
 
 if TYPE_CHECKING:
-    from symphony_doctor.secrets.redaction import Secrets
-    from symphony_doctor.workflows.join import Mode
-
-_FILE = UserPath()
+    from symphony_doctor.changes.node_shell import NodeShell
 
 
-@click.command("join")
+@click.command("join", cls=GroupedCommand)
 @click.argument("primary", metavar="PRIMARY", shell_complete=complete_directory)
-@click.argument("nodes", metavar="NODE...", nargs=-1, required=True, shell_complete=complete_directory)
-@click.option("--dry-run", is_flag=True, help="Show the plan and the files without changing anything.")
+@click.argument("others", metavar="NODE...", nargs=-1, required=True, shell_complete=complete_directory)
 @click.option("--config-only", is_flag=True, help="Write the configuration, but do not start any node.")
 @click.option("--undo", is_flag=True, help="Restore the configuration from before the last join of these nodes.")
-@click.option("--yes", is_flag=True, help="Apply the plan without confirmation.")
-@click.option(
-    "--yes-destructive", multiple=True, metavar="NAME", help="Confirm the loss that the plan names for stream NAME."
-)
-@click.option(
-    "--creds",
-    metavar="FILE",
-    type=_FILE,
-    help="Credentials file of the system account.  [default: a user from a seed of PRIMARY]",
-)
-@click.option("--no-seeds", is_flag=True, help="Do not make a system user from a seed in symphony.config.")
-@click.option(
-    "--repair-creds", multiple=True, metavar="FILE", type=_FILE, help="Credentials file of an account with streams."
-)
-@click.option(
-    "--temporary-keys",
-    is_flag=True,
-    help="For accounts without credentials, use a temporary signing key. Needs an operator seed in symphony.config.",
-)
-@SERVICE
 @click.option(
     "--address",
     "addresses",
@@ -64,48 +50,30 @@ _FILE = UserPath()
 @click.option(
     "--replace", "replaced", multiple=True, metavar="NAME", help="Remove this node from the cluster. It must be down."
 )
-@click.option("--sudo", is_flag=True, help="Use sudo on hosts of ssh:// nodes. It must not ask for a password.")
-@click.option("--tlsca", metavar="FILE", type=_FILE, help="CA certificate file.")
-@click.option("--tlscert", metavar="FILE", type=_FILE, help="Client certificate file.")
-@click.option("--tlskey", metavar="FILE", type=_FILE, help="Key file for --tlscert.")
-@click.option("--no-inventory", is_flag=True, help="Do not use an inventory.")
-@JOURNAL
-@click.option(
-    "--timeout",
-    type=DURATION,
-    default=5.0,
-    metavar="S",
-    show_default=True,
-    help="Timeout for each response of a server.",
+@change_options(
+    DRY_RUN,
+    YES,
+    YES_DESTRUCTIVE.but(help="Confirm the loss that the plan names for stream NAME.", shell_complete=None),
+    *ACCOUNT_ACCESS,
+    SERVICE,
 )
+@ACCESS
 def command(
     primary: str,
-    nodes: tuple[str, ...],
-    dry_run: bool,
+    others: tuple[str, ...],
     config_only: bool,
     undo: bool,
-    yes: bool,
-    yes_destructive: tuple[str, ...],
-    creds: Path | None,
-    no_seeds: bool,
-    repair_creds: tuple[Path, ...],
-    temporary_keys: bool,
-    services: tuple[str, ...],
     addresses: tuple[str, ...],
     replaced: tuple[str, ...],
-    sudo: bool,
-    tlsca: Path | None,
-    tlscert: Path | None,
-    tlskey: Path | None,
-    no_inventory: bool,
-    journal: Path | None,
-    timeout: float,
+    options: RepairOptions,
+    target: Target,
 ) -> int:
     """Connect PRIMARY and the other nodes to one cluster without data loss.
 
     PRIMARY is the node that has the identity and the data. Each node is [NAME=]DIR, its Symphony directory, here or as
     ssh://[USER@]HOST[:PORT]/DIR, or the name of a node in the inventory. A node that was set up separately gets the
-    identity of PRIMARY. To add nodes to a cluster, specify all its nodes and the new ones.
+    identity of PRIMARY. To add nodes to a cluster, specify all its nodes and the new ones. With --ssh, PRIMARY and the
+    new ones are enough.
 
     An interrupted join continues with the same command.
 
@@ -115,79 +83,67 @@ def command(
         ssh://node3/opt/symphony
       symphony-doctor join node1 node2 node3 --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.changes.journal import default_directory
-    from symphony_doctor.changes.node_shell import NodeShell
-    from symphony_doctor.join.site import JoinAccess
-    from symphony_doctor.sources.nats.credentials import by_account, checked_tls, creds_file
-    from symphony_doctor.workflows.diagnose import new_secrets
+    from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.join import JoinRequest, Mode, join
     from symphony_doctor.workflows.join_survey import survey
 
-    known = new_secrets()
-    inventory = load_inventory(None, None, none=no_inventory)
-    if creds is None and inventory is not None:
-        creds = next((inventory.path_of(each) for each, _ in each_of(inventory.choice.value("creds"), ())), None)
-    mode = _mode(dry_run=dry_run, config_only=config_only, undo=undo)
-    tls = checked_tls(tlsca, tlscert, tlskey, "--tls")
-    system = creds_file(creds, "--creds") if creds is not None else None
-    given = by_account(creds_file(each, "--repair-creds") for each in repair_creds)
-    commands, hosts = by_name(services), by_name(addresses)
-    if "" in hosts:
+    if undo and (options.dry_run or config_only):
+        raise UsageError("--undo cannot be used with --dry-run or --config-only")
+    mode = Mode.UNDO if undo else Mode.DRY_RUN if options.dry_run else Mode.CONFIG_ONLY if config_only else Mode.JOIN
+    if "" in (hosts := by_name(addresses)):
         raise UsageError("--address: expected NAME=HOST")
-    shells = []
-    for at, text in enumerate((primary, *nodes), 1):
-        place, own = named_node(inventory, text, sudo=sudo)
-        name = place.name or (place.host.host if place.host else place.directory.absolute().name) or f"node {at}"
-        service = commands.get(name) or own or commands.get("", DEFAULT_SERVICE)
-        shells.append(NodeShell(name, place, dict(os.environ), service))
+    inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
+    wanted = _login_options(target, inventory, primary)
+    login = log_in(wanted, os.environ, named=True)
+    access = Request(
+        seconds=target.timeout, environment=dict(os.environ), tls=login.tls, uses_seeds=not target.no_seeds
+    )
+    given = login.credentials if wanted.is_any else ()
+    frame = open_frame(access, replace(options, credentials=(*options.credentials, *given)), needs_terminal=True)
+    start = run_interruptible(survey(_shells((primary, *others), inventory, target, options, replaced), frame))
+    fitting = [each for each in login.credentials if each.account in {start.account, None}]
+    # a user of the environment comes after one from a seed, because it may only be allowed to read
+    found = [*fitting, *given] if given or isinstance(start.user, str) else [start.user]
+    if not found and mode is Mode.JOIN:
+        raise UsageError(f"join needs the system account to read and compare all streams, but has {start.user}")
+    # without --creds, --config-only and a dry run of nodes that are down need no server
+    if found and (given or mode in {Mode.JOIN, Mode.UNDO} or (mode is Mode.DRY_RUN and start.is_up)):
+        frame.request = replace(access, credentials=found[0], tls=start.tls)
+        print_notices(login.said if found[0] in login.credentials else ())
+    return run_interruptible(join(JoinRequest(start.shells, hosts, tuple(dict.fromkeys(replaced)), mode), frame))
+
+
+def _login_options(target: Target, inventory: LoadedInventory | None, primary: str) -> LoginOptions:
+    """Add the login of the inventory. If that may describe another cluster, add only its ``creds``."""
+    if inventory is None:
+        return target.login
+    found = replace(login_options_from(inventory, target.login), servers=())
+    is_meant = target.inventory or target.profile or primary in inventory.choice.value("nodes")
+    return found if is_meant else replace(target.login, creds=found.creds)
+
+
+def _shells(
+    texts: tuple[str, ...],
+    inventory: LoadedInventory | None,
+    target: Target,
+    options: RepairOptions,
+    replaced: tuple[str, ...],
+) -> list[NodeShell]:
+    """Return the primary, the peers that ``--ssh`` finds, and the other nodes of the command line."""
+    from symphony_doctor.changes.node_shell import NodeShell
+    from symphony_doctor.workflows.join_survey import unnamed_peers
+
+    def shell(place: NodeDirectory, own: str | None = None) -> NodeShell:
+        name = place.name or (place.host.host if place.host else place.directory.name) or place.place
+        service = options.services.get(name) or own or options.services.get("", DEFAULT_SERVICE)
+        return NodeShell(name, place, dict(os.environ), service)
+
+    shells = [shell(*named_node(inventory, each, sudo=target.sudo)) for each in texts]
     if len({each.place.identity for each in shells}) < len(shells):
         raise UsageError("two nodes have the same directory")
-    start = run_interruptible(survey(shells, tls, known, timeout, uses_seeds=system is None and not no_seeds))
-    if system is None and mode is Mode.JOIN and isinstance(start.system, str):
-        raise UsageError(f"join needs the system account to read and compare all streams, but has {start.system}")
-    # without --creds, --config-only and a dry run of nodes that are down need no server
-    if system is None and not isinstance(start.system, str) and (mode in {Mode.JOIN, Mode.UNDO} or start.is_up):
-        system = None if mode is Mode.CONFIG_ONLY else start.system
-    access = JoinAccess(system, given, start.tls, temporary_keys, timeout) if system is not None else None
-    request = JoinRequest(
-        shells=start.shells,
-        addresses=hosts,
-        access=access,
-        folder=(journal or default_directory(os.environ)).absolute(),
-        mark=f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}",
-        replaced=tuple(dict.fromkeys(replaced)),
-        mode=mode,
-        confirmed=yes_destructive,
-    )
-    return run_interruptible(
-        join(request, known, lambda text: _tell(text, known), lambda text, name: _agrees(text, name, yes=yes))
-    )
-
-
-def _mode(*, dry_run: bool, config_only: bool, undo: bool) -> Mode:
-    from symphony_doctor.workflows.join import Mode
-
-    given = [
-        mode
-        for mode, is_given in ((Mode.DRY_RUN, dry_run), (Mode.CONFIG_ONLY, config_only), (Mode.UNDO, undo))
-        if is_given
-    ]
-    if Mode.UNDO in given and len(given) > 1:
-        raise UsageError("--undo cannot be used with --dry-run or --config-only")
-    return given[0] if given else Mode.JOIN
-
-
-def _tell(text: str, known: Secrets) -> None:
-    click.echo(printable(known.clean(text)[0].rstrip("\n")))
-
-
-def _agrees(question: str, name: str, *, yes: bool) -> bool:
-    from symphony_doctor.console.prompts import confirm, confirm_by_name
-
-    if name:
-        return not yes and sys.stdin.isatty() and confirm_by_name(question, name)
-    if yes:
-        return True
-    if not sys.stdin.isatty():
-        raise UsageError("not a terminal, so nothing was changed; use --yes to apply the plan")
-    return confirm(question)
+    if target.ssh is not None:
+        # only the primary's routes count: those of a new node lead to another cluster
+        _, *peers = with_peers((shells[0].place,), (), target.ssh, sudo=target.sudo, seconds=target.timeout)
+        print_notices(printable(f"--ssh: {each.failure.why}") for each in peers if each.failure)
+        shells[1:1] = run_interruptible(unnamed_peers([shell(it) for it in peers if not it.failure], shells, replaced))
+    return shells

@@ -6,6 +6,7 @@ import json
 import re
 import socket
 from collections.abc import Iterator, Mapping, Sequence
+from operator import attrgetter
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -59,6 +60,11 @@ class NodeFiles(Struct, frozen=True):
         listen, host = self.config.client if self.config else None, self.shell.place.host
         reached = (listen.host if listen else None) or self.address or (host.host if host else "127.0.0.1")
         return f"{_bracketed(reached)}:{listen.port if listen else DEFAULT_CLIENT_PORT}"
+
+    @property
+    def server_name(self) -> str | None:
+        """Return the name in its nats.config."""
+        return self.config.server_name.value if self.config and self.config.server_name else None
 
     @property
     def store(self) -> str:
@@ -286,7 +292,7 @@ def _is_same(old: NatsConfig, new: NatsConfig) -> bool:
 
 def _names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozenset[str]) -> list[str]:
     """Choose a server name for each node: its configured one, its --node name, its host or directory, or nodeN."""
-    own = [_own_name(node) for node in nodes]
+    own = [node.server_name for node in nodes]
     taken: list[str] = []
     for at, (node, name) in enumerate(zip(nodes, own, strict=True)):
         if name is not None and name not in taken and name not in former:
@@ -303,17 +309,13 @@ def _names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozense
 
 def _inherited_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> list[str]:
     """Assign ``names`` to all nodes except the primary: by configured name, else by --node name, else in order."""
-    left, found = list(names), {0: _own_name(nodes[0]) or "node1"}
-    for choose in (_own_name, lambda node: node.shell.place.name, lambda _: next(iter(left), None)):
+    left, found = list(names), {0: nodes[0].server_name or "node1"}
+    for choose in (attrgetter("server_name"), attrgetter("shell.place.name"), lambda _: next(iter(left), None)):
         for at, node in enumerate(nodes):
             if at not in found and (name := choose(node)) in left and name is not None:
                 left.remove(name)
                 found[at] = name
     return [found[at] for at in range(len(nodes))]
-
-
-def _own_name(node: NodeFiles) -> str | None:
-    return node.config.server_name.value if node.config and node.config.server_name else None
 
 
 class _Ports:
@@ -481,6 +483,5 @@ def _with_ui_port(raw: bytes, port: int | None, file: str) -> bytes:
 async def compose_files(shells: Sequence[NodeShell], members: int) -> list[dict[str, bytes]]:
     """Return the changed files of each node by path, if all get the identity of the first ``members`` nodes."""
     files = await read_nodes(shells, {})
-    names = [each.config.server_name for each in files[:members] if each.config is not None]
-    planned = plan_nodes(files, members=frozenset(name.value for name in names if name is not None))
+    planned = plan_nodes(files, members=frozenset(each.server_name for each in files[:members] if each.server_name))
     return [dict(each.changes()) for each in planned]

@@ -6,12 +6,13 @@ Planning changes nothing. Any uncertainty raises an error that names the missing
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.jetstream.login import connect
@@ -19,7 +20,7 @@ from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, 
 from symphony_doctor.join.configuration import NodeFiles, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
 from symphony_doctor.join.replicas import without_room
-from symphony_doctor.join.site import JoinAccess, find_endpoint, with_own_data
+from symphony_doctor.join.site import find_endpoint, request_for, require_tested, with_own_data
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -31,14 +32,11 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.safety.only_copies import lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 from symphony_doctor.safety.preflight import NodeRoom, Room, StreamUse
-from symphony_doctor.sources.collect import server_address
+from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 
 _FORGETS_NUMBERED: Final = re.compile(r"2\.10\.")
 """Versions that restore no message of a stream with first_seq: measured with 2.10.26, and not with 2.11.11."""
-
-Observe = Callable[[Request], Awaitable[Cluster]]
-"""A function that collects the evidence for a request and returns the snapshot."""
 
 
 class JoinPlan(Struct, frozen=True):
@@ -67,27 +65,40 @@ class JoinPlan(Struct, frozen=True):
             and all(each.config["num_replicas"] >= wanted for each in with_own_data(self.streams))
         )
 
+    def difference(self, now: JoinPlan) -> str:
+        """Return how a later plan differs in what the user has confirmed, or an empty string."""
+        if (self.grows, self.inherits) != (now.grows, now.inherits):
+            return f"{self.nodes[0].name} has {'a' if now.grows else 'no'} quorum now"
+        for old, new in zip(self.nodes, now.nodes, strict=True):
+            if (old.before.nats, old.before.symphony) != (new.before.nats, new.before.symphony):
+                return f"the configuration of {old.name} was edited"
+            if old.is_member != new.is_member:
+                return f"{old.name} has {'joined' if new.is_member else 'left'} the cluster"
+        shown = {each.key for each in self.losses}
+        return next((each.text for each in now.losses if each.key not in shown), "")
+
 
 async def plan_join(
-    shells: Sequence[NodeShell],
-    addresses: Mapping[str, str],
-    access: JoinAccess | None,
-    observe: Observe,
-    replaced: Sequence[str] = (),
+    shells: Sequence[NodeShell], addresses: Mapping[str, str], frame: Frame, replaced: Sequence[str] = ()
 ) -> JoinPlan:
-    """Examine all nodes and plan the join. Raises ``UsageError`` or ``InputError`` for an obstacle."""
-    files = await read_nodes(shells, addresses)
-    if access is None:
+    """Examine all nodes and plan the join. Raises ``UsageError`` or ``InputError`` for an obstacle.
+
+    Afterwards the frame has the state of the primary's cluster.
+    """
+    files, access = await read_nodes(shells, addresses), frame.request
+    if access.credentials is None:
         return JoinPlan(plan_nodes(files))
-    state, leader, streams = await _primary(files[0], access, replaced)
+    state, leader, streams = await _primary(files[0], access, access.credentials, replaced)
     members = _members(files, state, leader, replaced)
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size, inherits = 0, False
-    cluster = await _snapshot(nodes if state.leader else nodes[:1], access, observe)
+    frame.request = request_for(access, [each for each in nodes if each.is_member])
+    cluster = await frame.observe()
     streams = with_refills(streams, refilled(cluster))
     if state.leader:
         _must_be_healthy(cluster, replaced)
     else:
+        await require_tested(nodes, access, state.version)
         inherits = state.is_clustered and bool(Prediction(cluster).assignments)
         if inherits:
             _must_replace_all(nodes[0].name, len(nodes) - 1, cluster, replaced)
@@ -192,15 +203,15 @@ def _lost_members(primary: str, cluster: Cluster) -> dict[str, str]:
 
 
 async def _primary(
-    files: NodeFiles, access: JoinAccess, replaced: Sequence[str]
+    files: NodeFiles, access: Request, login: Credentials, replaced: Sequence[str]
 ) -> tuple[ServerState, ServerState | None, tuple[StreamRecord, ...]]:
     """Query the primary's state, the meta leader's state and the streams. Raises ``InputError`` without a response."""
     found = await find_endpoint(files.client, access)
     if isinstance(found, Missing):
         raise InputError(f"{files.shell.name} does not respond: {found.why}. Start it first")
-    endpoint, name = found
+    endpoint, name = found[0], found[1].server_name
     try:
-        async with connect([endpoint], access.login, access.seconds) as system:
+        async with connect([endpoint], login, access.seconds) as system:
             state = await read_state(system, name)
             if state is None:
                 raise InputError(f"{name} does not report its state. Use system-account credentials for --creds")
@@ -230,12 +241,11 @@ def _members(
             raise UsageError(f"{name} is up. Stop it first, because --replace only removes a node that is down")
         if leader.size == len(current):
             raise UsageError(f"cannot replace {name}: no node of the cluster is down")
-    names = {each.config.server_name.value for each in files if each.config and each.config.server_name}
-    missing = current - names
+    missing = current - {each.server_name for each in files}
     if missing:
         raise UsageError(
             f"{state.name} is in a cluster with {', '.join(sorted(missing))}. Add the directories of all its nodes, "
-            "because their routes change too"
+            "or use --ssh: their routes change too"
         )
     if leader.size > len(current) + len(replaced):
         raise UsageError(
@@ -252,19 +262,6 @@ async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
             path = node.shell.data_path(each.path)
             if not await node.shell.exists(path):
                 raise InputError(f"{node.name}: {path} does not exist. Install a certificate for this node first")
-
-
-async def _snapshot(nodes: Sequence[PlannedNode], access: JoinAccess, observe: Observe) -> Cluster:
-    """Return a snapshot of the primary's cluster."""
-    request = Request(
-        directories=tuple(replace(each.shell.place, name=each.name) for each in nodes if each.is_member),
-        servers=(server_address(f"nats://{nodes[0].client}", "--creds"),),
-        credentials=access.system,
-        environment=nodes[0].shell.environment,
-        tls=access.tls,
-        read_logs=False,
-    )
-    return await observe(request)
 
 
 def _must_be_healthy(cluster: Cluster, replaced: Sequence[str]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import shutil
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from enum import StrEnum
 from pathlib import Path
 
@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Struct, field
 
 from symphony_doctor.atomic_files import write_all, writing
-from symphony_doctor.errors import InputError, JournalError, UsageError
+from symphony_doctor.errors import InputError, JournalError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.evidence import Missing
@@ -87,7 +87,7 @@ class JoinRecord(Struct):
     """the other nodes get the names of the members that are down, and a copy of the primary's storage"""
     kept: list[Kept] = field(default_factory=list)
     keys: dict[str, list[str]] = field(default_factory=dict)
-    """temporary signing keys that are in JWTs, by account"""
+    """temporary signing keys by account; only from releases that did not book them in the journal"""
     saved: str = ""
     """the copy of the primary's storage"""
     confirmed: tuple[tuple[str, str], ...] = ()
@@ -103,6 +103,8 @@ class JoinRecord(Struct):
     version: int = 1
     lost: list[str] = field(default_factory=list)
     """a sentence for each loss that was seen so far"""
+    server_version: str = ""
+    """the NATS version that the primary reported last"""
 
     def is_noted(self, node: int, path: str) -> bool:
         """Tell whether the record already has the original state of a node's path."""
@@ -115,6 +117,7 @@ class RecordFile:
     def __init__(self, journal: Path, primary: str) -> None:
         self.folder = journal / FOLDER
         self.path = self.folder / f"{hashlib.sha256(primary.encode()).hexdigest()[:16]}.json"
+        self._loaded: bytes | None = None
 
     def backups(self, record: JoinRecord) -> Path:
         """Return the folder for backups of single streams."""
@@ -128,15 +131,23 @@ class RecordFile:
         """Remove the backups of single streams."""
         shutil.rmtree(self.backups(record), ignore_errors=True)
 
+    def _read(self) -> bytes | None:
+        found = read_file(self.path, _MOST)
+        if isinstance(found, Missing) and not found.is_absence:
+            raise InputError(f"cannot read the join record: {found.why}")
+        return None if isinstance(found, Missing) else found.value
+
+    def has_changed(self) -> bool:
+        """Tell whether the file was written since ``load``."""
+        return self._read() != self._loaded
+
     def load(self) -> JoinRecord | None:
         """Read the record; ``None`` if it does not exist."""
-        found = read_file(self.path, _MOST)
-        if isinstance(found, Missing):
-            if found.is_absence:
-                return None
-            raise InputError(f"cannot read the join record: {found.why}")
+        self._loaded = self._read()
+        if self._loaded is None:
+            return None
         try:
-            stored = msgspec.json.decode(found.value, type=dict)
+            stored = msgspec.json.decode(self._loaded, type=dict)
             # some records of version 1 have a single name or an empty string in this field
             if isinstance(name := stored.get("replaced"), str):
                 stored["replaced"] = [name] if name else []
@@ -168,16 +179,3 @@ def _unambiguous(names: Collection[str], streams: Collection[StreamRecord]) -> t
     """Return account and name for each of ``names`` that only one account uses. Ambiguous names are dropped."""
     counts = Counter(each.name for each in streams)
     return tuple(each.key for each in streams if each.name in names and counts[each.name] == 1)
-
-
-def unfinished(record: JoinRecord | None, places: Iterable[str]) -> bool:
-    """Tell whether an interrupted join of these nodes exists. Raises ``UsageError`` if it has other nodes."""
-    if record is None or record.phase in {Phase.COMPLETE, Phase.CONFIGURED_ONLY}:
-        return False
-    given = tuple(places)
-    if record.places != given:
-        raise UsageError(
-            f"an earlier join is not complete ({record.phase}): {' '.join(record.places)}. To continue, run it with "
-            "the same nodes in the same order"
-        )
-    return True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -26,9 +26,6 @@ _RETRY: Final = 90.0
 
 _REPORT: Final = 10.0
 """Seconds between two lines of progress."""
-
-ReadRoom = Callable[[], Awaitable[Room]]
-"""A function that returns the current room of the cluster."""
 
 
 def without_room(room: Room, streams: Iterable[StreamRecord], replicas: int) -> dict[tuple[str, str], str]:
@@ -85,12 +82,12 @@ async def present(client: JetStream, streams: Sequence[StreamRecord]) -> list[st
 class Replication:
     """The scaling of all streams in a join. ``limited`` are the streams left with too few replicas, by reason."""
 
-    def __init__(self, site: Site, room: ReadRoom) -> None:
+    def __init__(self, site: Site) -> None:
         self._site = site
-        self._room = room
         self._turns = asyncio.Semaphore(scaling.AT_ONCE)
         self._failed = False
         self.limited: dict[str, list[str]] = {}
+        self.compared: set[tuple[str, str]] = set()
 
     async def run(self, system: JetStream) -> list[str]:
         """Scale all streams, and return a sentence for each remaining difference."""
@@ -100,8 +97,11 @@ class Replication:
             # a 2.10 server sometimes joins no stream's Raft group after its start
             late = {name for each in await site.streams(system) for name in each.late}
             for node in site.others:
-                if node.name in late and not node.is_member and await site.may_restart(system, node):
-                    await site.restart((node,), "its replicas are late")
+                if (
+                    node.name in late
+                    and not node.is_member
+                    and await site.restart(system, node, "its replicas are late")
+                ):
                     await site.members(system)
                     return await self._scale_all(system)
         return found
@@ -114,7 +114,7 @@ class Replication:
         now = await site.streams(system)
         before = {each.key: each for each in site.record.streams}
         streams = with_own_data(now)
-        refused = without_room(await self._room(), streams, wanted)
+        refused = without_room(await site.room(), streams, wanted)
         progress = _Progress(len(streams), site.tell)
         found: list[str] = []
 
@@ -137,6 +137,7 @@ class Replication:
             names = {each.name for each in whole} - {each.stream for each in differences}
             earlier = recorded(site.record, (before[account, name] for name in names if (account, name) in before))
             differences += await compare_with_earlier(ledger, Record(account, earlier, record.full), replicas)
+            self.compared.update((account, each.name) for each in whole)
             found.extend(dict.fromkeys(f"account {account}: {each.text}" for each in differences))
 
         def skipped(own: Collection[StreamRecord]) -> None:

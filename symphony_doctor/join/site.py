@@ -3,41 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
-from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.changes.account_logins import AccountLogins
-from symphony_doctor.errors import DoctorError
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.changes.frame import Change, Frame, GateRefused, Outdated
+from symphony_doctor.changes.temporary_keys import KeyRecord
+from symphony_doctor.errors import DoctorError, InputError
+from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.configuration import NodeFiles, PlannedNode
-from symphony_doctor.join.memory import (
-    bring_back,
-    carry_out,
-    hold,
-    obstacle,
-    restart_losses,
-    volatile,
-    with_refills,
-)
+from symphony_doctor.join.memory import bring_back, carry_out, hold, obstacle, restart_losses, volatile, with_refills
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
-from symphony_doctor.join.stops import cannot_return, loses_quorum
+from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
-from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import confirmation
+from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.safety.gate import Objection
+from symphony_doctor.model.server import Greeting
+from symphony_doctor.polling import poll
+from symphony_doctor.safety.gate import OUTAGE, Consent, Ground, Objection
+from symphony_doctor.safety.preflight import Room
+from symphony_doctor.safety.server_files import untested
+from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.nats.credentials import Credentials, Tls
+from symphony_doctor.sources.nats.credentials import Credentials, by_account
 from symphony_doctor.sources.nats.info import greet
+from symphony_doctor.sources.request import Request
 
 _POLL: Final = 0.5
 _ANSWERS: Final = 60.0
@@ -69,81 +67,97 @@ class JoinFailed(DoctorError):  # noqa: N818 - named by what it is
     exit_code = 1
 
 
-class JoinAccess(Struct, frozen=True):
-    """Credentials: those of the system account, and those of accounts that own streams."""
-
-    system: Credentials
-    given: Mapping[str, Credentials]
-    tls: Tls
-    makes_keys: bool
-    seconds: float = 5.0
-
-    @property
-    def login(self) -> Credentials:
-        """Return the user of the system account."""
-        return self.system
+def request_for(access: Request, nodes: Sequence[PlannedNode]) -> Request:
+    """Return the request for evidence of some nodes, under their names in the plan."""
+    return Request(
+        directories=tuple(replace(each.shell.place, name=each.name) for each in nodes),
+        servers=tuple(server_address(f"nats://{each.client}", "--creds") for each in nodes),
+        credentials=access.credentials,
+        seconds=access.seconds,
+        environment=access.environment,
+        tls=access.tls,
+        read_logs=False,
+    )
 
 
-async def find_endpoint(client: str, access: JoinAccess) -> tuple[Endpoint, str] | Missing:
-    """Return how to connect to a client port, ``host:port``, and the name of the server there."""
+async def find_endpoint(client: str, access: Request) -> tuple[Endpoint, Greeting] | Missing:
+    """Return how to connect to a client port, ``host:port``, and the greeting of the server there."""
     host, _, port = client.rpartition(":")
     found = (await greet(host.strip("[]"), int(port), Deadline.after(access.seconds))).greeting
     if isinstance(found, Missing):
         return found
     tls = access.tls.context(client) if found.value.tls_required else None
-    return Endpoint(client, tls, found.value.tls_first), found.value.server_name
+    return Endpoint(client, tls, found.value.tls_first), found.value
+
+
+async def require_tested(nodes: Sequence[PlannedNode], access: Request, recorded: str = "") -> str:
+    """Raise ``InputError`` if a node runs an untested version. Return the primary's version, else the ``recorded``."""
+    configured = [each for each in nodes if each.before.config is not None]
+    found = await asyncio.gather(*(find_endpoint(each.before.client, access) for each in configured))
+    versions = {nodes[0].name: recorded} if recorded else {}
+    versions |= {node.name: it[1].version for node, it in zip(configured, found, strict=True) if isinstance(it, tuple)}
+    if reason := untested(versions):
+        raise InputError(f"{reason}. Nothing was changed")
+    return versions.get(nodes[0].name, "")
 
 
 class Site:
-    """The nodes, the record and the credentials of a join or its undo. ``nodes`` begin with the primary.
+    """The nodes, the record and the frame of a join or its undo. ``nodes`` begin with the primary.
 
-    ``confirmed`` are the names with which the user confirms losses found during the join. A resumed join has no plan in
-    which to confirm them. ``observe`` gathers fresh evidence of all nodes for the gate.
+    The credentials of the frame's request are those of the system account. A join that only writes files has none.
     """
 
-    def __init__(
-        self,
-        nodes: Sequence[PlannedNode],
-        record: JoinRecord,
-        file: RecordFile,
-        access: JoinAccess | None,
-        tell: Tell,
-        *,
-        confirmed: Collection[str] = (),
-        observe: Callable[[Site], Awaitable[Cluster]] | None = None,
-    ) -> None:
+    _change: Change
+
+    def __init__(self, nodes: Sequence[PlannedNode], record: JoinRecord, file: RecordFile, frame: Frame) -> None:
         self.nodes = tuple(nodes)
         self.primary = self.nodes[0]
         self.others = self.nodes[1:]
         self.record = record
         self.file = file
-        self._access = access
-        self.tell = tell
-        self._confirmed = confirmed
-        self._observe = observe
+        self.frame = frame
+        self.tell = frame.dialogue.tell
+        self.confirmed: Collection[str] = ()
+        """the names that confirm losses found during a resumed join, which has no plan to confirm them in"""
         self._runs: dict[str, bool] = {}
+        self._keys = KeyRecord(frame.journal)
+        self._accounts = {*record.keys, *(each.account for each in record.streams)}
         self._endpoint = Endpoint(self.primary.client)
         self.server_name = self.primary.name
         """the name under which the primary's server runs now"""
-        symphony = (self.primary.before.symphony or b"").decode("utf-8", "replace")
         self.logins = AccountLogins(
-            access.given if access else {},
-            symphony,
-            makes_keys=access is not None and access.makes_keys,
-            note=self._note_key,
+            by_account(frame.options.credentials),
+            (self.primary.before.symphony or b"").decode("utf-8", "replace"),
+            makes_keys=frame.options.temporary_keys,
+            note=self._keys.added,
             files=self._account_files,
             lifetime=_LOGIN,
         )
 
-    @property
-    def access(self) -> JoinAccess:
-        """Return the credentials.
+    @asynccontextmanager
+    async def change(self, question: str, verify: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[None]:
+        """Confirm, lock all nodes that exist, and ``verify`` the plan. Nodes can stop and start only in this block."""
+        existing = [each.shell for each in self.nodes if await each.shell.exists(each.shell.directory)]
+        async with self.frame.change(question, nodes=existing) as self._change:
+            if self.file.has_changed():
+                raise Outdated("another join has run")
+            if verify is not None:
+                await verify()
+            for account, keys in self.record.keys.items():
+                for key in keys:
+                    self._keys.added(account, key)
+            self.record.keys = {}
+            self.frame.request = request_for(self.frame.request, self.nodes)
+            yield
 
-        Raises ``JoinFailed`` without any, which is normal only if the join just writes files.
-        """
-        if self._access is None:
-            raise JoinFailed("system-account credentials are missing")
-        return self._access
+    @asynccontextmanager
+    async def all_directories(self) -> AsyncIterator[None]:
+        """Create the directories of new nodes, and lock these too."""
+        shells = [each.shell for each in self.others]
+        for each in shells:
+            await each.run('umask 077; mkdir -p -- "$1"', each.directory, what=f"create {each.directory}")
+        async with self.frame.locks.held(shells):
+            yield
 
     # --- the record --------------------------------------------------------------------------------------------------
 
@@ -154,10 +168,6 @@ class Site:
     def complete(self, phase: Phase) -> None:
         """Record that a phase is complete."""
         self.record.phase = phase
-        self.save()
-
-    def _note_key(self, account: str, public: str) -> None:
-        self.record.keys.setdefault(account, []).append(public)
         self.save()
 
     async def note(self, at: int, path: str, kept: str) -> None:
@@ -178,60 +188,121 @@ class Site:
 
     # --- services ----------------------------------------------------------------------------------------------------
 
-    async def stop(self, nodes: Iterable[PlannedNode]) -> None:
-        """Stop nodes, one after the other."""
-        await self._control(nodes, runs=False)
+    async def stop(
+        self,
+        nodes: Iterable[PlannedNode],
+        consent: Consent = OUTAGE,
+        verify: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """Stop nodes, one after the other. ``verify`` runs after the gate, and can prevent the stop by raising.
+
+        Without a ``consent``, the stop is one that the plan names: ``check_stops`` has asked the gate under the locks.
+        """
+        running = [each for each in nodes if self._runs.get(each.name) is not False]
+
+        async def ready() -> None:
+            if verify is not None:
+                await verify()
+            for each in running:
+                self._runs.pop(each.name, None)  # unknown, if the stop fails
+                self.tell(f"Stopping {each.name}")
+
+        # the gate knows a node by its server's name, and {node} in the service command is the name that the user gave
+        shells = [replace(it.shell, name=it.name, service=it.shell.filled(it.shell.service)) for it in running]
+        await self._change.stop(shells, consent, ready=ready)
+        self._runs |= {each.name: False for each in running}
 
     async def start(self, nodes: Iterable[PlannedNode]) -> None:
         """Start nodes, one after the other."""
-        await self._control(nodes, runs=True)
-
-    async def _control(self, nodes: Iterable[PlannedNode], *, runs: bool) -> None:
         for node in nodes:
-            # after a failure it is unknown whether the node runs
-            if self._runs.pop(node.name, None) is not runs:
-                self.tell(f"{'Starting' if runs else 'Stopping'} {node.name}")
-                await node.shell.control("start" if runs else "stop")
-            self._runs[node.name] = runs
+            if not self._runs.pop(node.name, None):
+                self.tell(f"Starting {node.name}")
+                await self._change.start(node.shell)
+            self._runs[node.name] = True
 
-    async def restart(self, nodes: Sequence[PlannedNode], why: str) -> None:
-        """Restart nodes and report ``why``. This helps if routes have missed subscriptions, as on a busy machine."""
-        self.tell(f"Restarting {', '.join(each.name for each in nodes)}, because {why}")
-        await self.stop(nodes)
-        await self.start(nodes)
+    async def restart(self, system: JetStream, node: PlannedNode, why: str) -> bool:
+        """Restart a node, unless the gate objects or it may have an only copy in memory. Return true if it restarted.
+
+        This helps if routes have missed subscriptions, as on a busy machine.
+        """
+
+        async def verify() -> None:
+            if await read_state(system, node.name) is None:
+                is_safe = self.record.grows or self.record.phase is Phase.PREPARED
+            else:
+                own = volatile(await self.streams(system, (node.name,)))
+                is_safe = not any(each.last and each.config["num_replicas"] == 1 for each in own)
+            if not is_safe:
+                objection = Objection(Ground.MEMORY, "It may have the only copy of a stream in memory")
+                raise GateRefused((node.name,), Operation.STOP, objection)
+            self.tell(f"Restarting {node.name}, because {why}")
+
+        try:
+            # a cluster that this join creates has no clients yet that rely on its quorum
+            await self.stop((node,), consent_of_join(returns=True, keeps_quorum=self.record.grows), verify)
+        except GateRefused as error:
+            self.tell(str(error))
+            return False
+        await self.start((node,))
+        return True
 
     # --- servers -----------------------------------------------------------------------------------------------------
 
     async def is_up(self) -> bool:
         """Tell whether the primary accepts clients; without credentials it counts as down."""
-        found = await find_endpoint(self.primary.client, self._access) if self._access is not None else None
-        return isinstance(found, tuple)
+        access = self.frame.request
+        return access.credentials is not None and isinstance(await find_endpoint(self.primary.client, access), tuple)
 
     @asynccontextmanager
     async def system(self) -> AsyncIterator[JetStream]:
         """Connect to the primary as a user of the system account; wait while it starts."""
+        access = self.frame.request
+        if access.credentials is None:
+            raise JoinFailed("system-account credentials are missing. Use --creds FILE")
         # it accepts clients only after it has loaded all streams
-        until = time.monotonic() + _ANSWERS + sum(_LOAD + each.size / _LOADED_BYTES for each in self.record.streams)
-        while isinstance(found := await find_endpoint(self.primary.client, self.access), Missing):
-            if time.monotonic() > until:
+        seconds = _ANSWERS + sum(_LOAD + each.size / _LOADED_BYTES for each in self.record.streams)
+        async for attempt in poll(every=_POLL):
+            if isinstance(found := await find_endpoint(self.primary.client, access), tuple):
+                # a single instance can have no name yet
+                self._endpoint, self.server_name = found[0], found[1].server_name
+                break
+            if attempt.waited > seconds:
                 raise JoinFailed(f"{self.primary.name} does not respond: {found.why}")
-            await asyncio.sleep(_POLL)
-        # a single instance can have no name yet
-        self._endpoint, self.server_name = found
-        try:
-            async with connect([self._endpoint], self.access.login, self.access.seconds) as client:
-                yield client
-        except (RepairFailed, RepairRefused, RepairUncertain) as error:
-            raise JoinFailed(f"{self.primary.name}: {error}") from None
+        async with self._connected(access.credentials, self.primary.name) as client:
+            yield client
 
-    async def state(self, system: JetStream) -> ServerState:
-        """Return what the primary reports of itself."""
-        until = time.monotonic() + _ANSWERS
-        while (state := await read_state(system, self.server_name)) is None:
-            if time.monotonic() > until:
-                raise JoinFailed(f"{self.primary.name} does not respond to requests of the system account")
-            await asyncio.sleep(_POLL)
-        return state
+    @asynccontextmanager
+    async def _connected(self, login: Credentials, subject: str) -> AsyncIterator[JetStream]:
+        try:
+            async with connect([self._endpoint], login, self.frame.request.seconds) as client:
+                yield client
+        except GateRefused:
+            raise
+        except (RepairFailed, RepairRefused, RepairUncertain) as error:
+            raise JoinFailed(f"{subject}: {error}") from None
+
+    @asynccontextmanager
+    async def all_running(self) -> AsyncIterator[JetStream]:
+        """Start all nodes, and yield a client of the system account when the meta group has them."""
+        await self.start(self.nodes)
+        async with self.system() as system:
+            await self.members(system)
+            yield system
+
+    async def state(self, system: JetStream, server: str = "") -> ServerState:
+        """Return what a server reports of itself, by default the primary."""
+        if state := await until(lambda: read_state(system, server or self.server_name), _ANSWERS, _POLL):
+            return state
+        raise JoinFailed(f"{server or self.primary.name} does not respond to requests of the system account")
+
+    async def verify_versions(self, system: JetStream, servers: Iterable[str]) -> None:
+        """Raise ``JoinFailed`` for an untested version. The plan cannot know that of a node that is down."""
+        if reason := untested({name: (await self.state(system, name)).version for name in servers}):
+            raise JoinFailed(reason)
+
+    async def room(self) -> Room:
+        """Return the current room of the cluster."""
+        return Room.of_cluster(await self.frame.observe())
 
     async def leader(self, system: JetStream) -> ServerState | None:
         """Return what the meta leader reports of itself, if there is one."""
@@ -240,57 +311,32 @@ class Site:
 
     async def members(self, system: JetStream, wanted: Iterable[str] = ()) -> None:
         """Wait until all nodes, or the ``wanted``, are current in the meta group; restart a new one that is late."""
-        begin, restarted = time.monotonic(), False
-        names = {*wanted} or {each.name for each in self.nodes}
-        while True:
+        names, restarted = {*wanted} or {each.name for each in self.nodes}, False
+        leader, missing = None, names
+        async for attempt in poll(3 * _RESTART, _POLL):
             leader = await self.leader(system)
             missing = names - {leader.name, *leader.peers} if leader is not None else names
             if not missing:
                 return
-            if time.monotonic() - begin > _RESTART and not restarted:
+            if attempt.waited > _RESTART and not restarted:
                 restarted = True
-                late = [each for each in self.others if each.name in missing and not each.is_member]
-                if late := [each for each in late if await self.may_restart(system, each)]:
-                    await self.restart(late, "the meta group does not have it yet")
-            if time.monotonic() - begin > 3 * _RESTART:
-                if leader is None:
-                    raise JoinFailed(f"no meta leader within {3 * _RESTART:g} s. Check the routes between the nodes")
-                raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing))}. Check their logs")
-            await asyncio.sleep(_POLL)
-
-    async def objections(self, nodes: Sequence[PlannedNode], *, returns: bool) -> list[Objection]:
-        """Return the objections of the gate to stopping nodes now. With ``returns``, they must be able to restart."""
-        if self._observe is None or not nodes:
-            return []
-        cluster, names = await self._observe(self), [each.name for each in nodes]
-        # a cluster that this join creates has no clients yet that rely on its quorum
-        quorum = loses_quorum(cluster, names) if self.record.grows else []
-        return quorum + (cannot_return(cluster, names) if returns else [])
-
-    async def may_restart(self, system: JetStream, node: PlannedNode) -> bool:
-        """Tell whether the gate permits the restart of a node, which is known to have no only copy in memory."""
-        if found := await self.objections((node,), returns=True):
-            self.tell(f"Not restarting {node.name}. {found[0].text}")
-            return False
-        if await read_state(system, node.name) is None:
-            return self.record.grows or self.record.phase is Phase.PREPARED
-        own = await self.streams(system, (node.name,))
-        return not any(each.last and each.config["num_replicas"] == 1 for each in volatile(own))
+                for each in self.others:
+                    if each.name in missing and not each.is_member:
+                        await self.restart(system, each, "the meta group does not have it yet")
+        if leader is None:
+            raise JoinFailed(f"no meta leader within {3 * _RESTART:g} s. Check the routes between the nodes")
+        raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing))}. Check their logs")
 
     async def remove(self, system: JetStream, name: str) -> None:
         """Remove a node that is down from the meta group, which gives its replicas to other nodes."""
         self.tell(f"Removing {name} from the cluster")
-        until = time.monotonic() + _ANSWERS
-        while True:
+        async for _ in poll(_ANSWERS, _POLL):
             leader = await self.leader(system)
             if leader is not None and name not in leader.peers and await _is_removed(system, name):
                 return
-            if time.monotonic() > until:
-                raise JoinFailed(
-                    f"cannot remove {name}: it is up, or the meta group has no leader. Stop it and run the same "
-                    "command again"
-                )
-            await asyncio.sleep(_POLL)
+        raise JoinFailed(
+            f"cannot remove {name}: it is up, or the meta group has no leader. Stop it and run the same command again"
+        )
 
     async def streams(self, system: JetStream, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
         """Return the streams of some servers, by default of all nodes."""
@@ -338,9 +384,10 @@ class Site:
 
         An account without credentials is an error, unless ``skipped`` is set. Then that gets its streams.
         """
-        by_account: dict[str, list[StreamRecord]] = {}
+        grouped: dict[str, list[StreamRecord]] = {}
         for each in streams:
-            by_account.setdefault(each.account, []).append(each)
+            grouped.setdefault(each.account, []).append(each)
+        self._accounts.update(grouped)
         turns = asyncio.Semaphore(_AT_ONCE)
 
         async def one(account: str, own: list[StreamRecord]) -> None:
@@ -351,28 +398,26 @@ class Site:
                             raise JoinFailed(f"no credentials for account {account}. Use --repair-creds FILE")
                         skipped(part)
                         continue
-                    try:
-                        async with connect([self._endpoint], login, self.access.seconds) as client:
-                            await work(client, part)
-                    except (RepairFailed, RepairRefused, RepairUncertain) as error:
-                        raise JoinFailed(f"account {account}: {error}") from None
+                    async with self._connected(login, f"account {account}") as client:
+                        await work(client, part)
 
-        await together(one(account, own) for account, own in by_account.items())
+        await together(one(account, own) for account, own in grouped.items())
+
+    async def left_keys(self) -> list[tuple[str, str]]:
+        """Return the temporary signing keys in the primary's accounts. The journal also has those of other clusters."""
+        files = {*await self.primary.shell.names(self.primary.before.accounts)}
+        return [(it, key) for it, key in self._keys.left() if it in self._accounts or f"{it}.jwt" in files]
 
     async def remove_keys(self, system: JetStream, servers: int) -> None:
-        """Remove the temporary signing keys from all accounts. The record keeps those that may be left."""
-        for account, keys in list(self.record.keys.items()):
-            for key in tuple(keys):
-                if await self.logins.remove_key(system, account, key, servers):
-                    keys.remove(key)
-                else:
-                    self.tell(
-                        f"WARNING: account {account} may still have the temporary signing key {key}: not every server "
-                        "returned its JWT. The next join removes it."
-                    )
-            if not keys:
-                del self.record.keys[account]
-            self.save()
+        """Remove the temporary signing keys from all accounts. The journal keeps those that may be left."""
+        for account, key in await self.left_keys():
+            if await self.logins.remove_key(system, account, key, servers):
+                self._keys.removed(account, key)
+            else:
+                self.tell(
+                    f"WARNING: account {account} may still have the temporary signing key {key}: not every server "
+                    "returned its JWT. The next join or fix removes it."
+                )
 
     # --- streams in memory -------------------------------------------------------------------------------------------
 
@@ -384,7 +429,7 @@ class Site:
         state, streams = await self.state(system), self.record.streams
         for loss in restart_losses(streams, state, cluster):
             if loss.key not in self.record.confirmed:
-                if loss.name not in self._confirmed:
+                if loss.name not in self.confirmed:
                     raise JoinFailed(f"{loss.text}. To confirm that, use {confirmation(loss.name)}")
                 self.tell(f"WARNING: {loss.text}.")
                 self.record.confirmed += (loss.key,)

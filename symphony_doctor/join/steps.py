@@ -20,7 +20,7 @@ from symphony_doctor.join.configuration import NATS, PlannedNode
 from symphony_doctor.join.memory import create_again
 from symphony_doctor.join.nats_config import without_tag
 from symphony_doctor.join.record import Phase
-from symphony_doctor.join.replicas import ReadRoom, Replication
+from symphony_doctor.join.replicas import Replication
 from symphony_doctor.join.site import JoinFailed, Site
 from symphony_doctor.join.state import (
     ChangedMeanwhile,
@@ -42,10 +42,10 @@ _SAMPLE: Final = 16
 class Join:
     """The steps of one join. Each can be repeated, and is complete before the next is recorded."""
 
-    def __init__(self, site: Site, room: ReadRoom) -> None:
+    def __init__(self, site: Site) -> None:
         self.site = site
         self.record = site.record
-        self.replication = Replication(site, room)
+        self.replication = Replication(site)
 
     async def run(self) -> None:
         """Run all remaining steps. Losses and differences are added to the record."""
@@ -64,15 +64,22 @@ class Join:
             site.file.remove_backups(self.record)
         site.complete(Phase.COMPLETE)
 
+    @property
+    def is_before_start(self) -> bool:
+        """Tell whether the files of the nodes are still to be written."""
+        phase, config = self.record.phase, self.site.primary.before.config
+        # without its cluster block, the primary may have run standalone since then
+        is_outdated = phase is Phase.PREPARED and (config is None or config.cluster is None)
+        return is_outdated or phase in {Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE}
+
     async def connect(self) -> None:
         """Run the remaining steps up to the point where all nodes form one cluster with all streams."""
-        record, config = self.record, self.site.primary.before.config
-        if record.phase is Phase.PREPARED and (config is None or config.cluster is None):
-            # the primary may have run standalone since then
+        record = self.record
+        if record.phase is Phase.PREPARED and self.is_before_start:
             record.phase = Phase.SAVED
         elif record.phase is Phase.PREPARED:
             await self._write(0, self.site.primary)
-        if record.phase in {Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE}:
+        if self.is_before_start:
             await (self._grow() if record.grows else self._inherit() if record.inherits else self._prepare())
         if record.phase is Phase.PREPARED:
             await self._start_cluster()
@@ -153,6 +160,7 @@ class Join:
         """Record the streams of the primary, and back up those in memory."""
         site, record, primary = self.site, self.record, self.site.primary
         async with site.system() as system:
+            await site.verify_versions(system, (site.server_name,))
             # after an interruption, memory streams are frozen or exist only in their backups
             await site.bring_back(system, 1)
             before = digests(await read_metafiles(primary.shell, primary.before.store, is_running=True))
@@ -186,33 +194,46 @@ class Join:
             await site.streams(system, (site.primary.name,))
             await site.start(site.others)
             await site.members(system)
-            sample = [each for each in self.record.streams if each.is_file][:_SAMPLE]
-            known = []
-
-            async def work(client: JetStream, own: Iterable[StreamRecord]) -> None:
-                for each in own:
-                    info = await client.find_stream(each.name)
-                    known.append(info is not None and each.created in {"", info.created})
-
-            await site.in_accounts(system, sample, work, len(site.nodes), skipped=lambda _: None)
-            if known and not any(known):
-                version = (await site.state(system)).version
-                raise JoinFailed(f"NATS {version} ignored the first state of the cluster")
+            await site.verify_versions(system, (each.name for each in site.nodes))
+            await self._verify_state(system)
         site.complete(Phase.ADOPTED)
+
+    async def _verify_state(self, system: JetStream) -> None:
+        """Raise ``JoinFailed`` unless a stream shows that the servers use the first state."""
+        site, stored = self.site, [each for each in self.record.streams if each.is_file]
+        known: list[bool] = []
+
+        async def work(client: JetStream, own: Iterable[StreamRecord]) -> None:
+            for each in own:
+                info = await client.find_stream(each.name)
+                known.append(info is not None and each.created in {"", info.created})
+
+        for start in range(0, len(stored), _SAMPLE):
+            await site.in_accounts(
+                system, stored[start : start + _SAMPLE], work, len(site.nodes), skipped=lambda _: None
+            )
+            if any(known):
+                return
+            if known:
+                raise JoinFailed(f"NATS {(await site.state(system)).version} ignored the first state of the cluster")
+        if stored:
+            raise JoinFailed(
+                "cannot verify that the cluster knows the streams: no credentials for any of their accounts. "
+                "Use --repair-creds FILE or --temporary-keys"
+            )
 
     async def _open(self) -> None:
         """Ensure that all nodes run, and restore the memory streams."""
         site = self.site
-        await site.start(site.nodes)
-        async with site.system() as system:
-            await site.members(system)
+        async with site.all_running() as system:
             for node in site.others if self.record.version == 1 and not self.record.inherits else ():
                 # a join of version 1 started some nodes with a tag that keeps streams away
                 path = node.shell.path(NATS)
                 text = (await node.shell.read(path) or b"").decode()
                 if (cleaned := without_tag(text, path)) != text:
                     await node.shell.write(path, cleaned.encode(), site.kept(path))
-                    await site.restart((node,), "it may have streams now")
+                    await site.stop((node,))
+                    await site.start((node,))
                     await site.members(system)
             await site.bring_back(system, len(site.nodes))
         site.complete(Phase.STARTED)

@@ -7,24 +7,27 @@ the gate two things only: whether nodes can come back, and whether a cluster tha
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.safety.gate import Gate, Ground, Objection, objections
+from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection, objections
 from symphony_doctor.safety.next_start import configured_system_account
+
+_NO_RETURN: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
+
+
+def consent_of_join(*, returns: bool, keeps_quorum: bool) -> Consent:
+    """Return the consent to a stop after which the nodes must be able to start, or the others must have a quorum."""
+    guarded = {*(_NO_RETURN if returns else ()), *((Ground.QUORUM,) if keeps_quorum else ())}
+    return Consent(planned=frozenset(Ground) - guarded)
 
 
 def cannot_return(cluster: Cluster, names: Iterable[str]) -> list[Objection]:
     """Return why nodes could not start, or could not open their routes, with the files that were read."""
     found = objections(Gate(cluster).stopping(names))
-    return [each for each in found if each.ground in {Ground.CONFIGURATION, Ground.CERTIFICATE}]
-
-
-def loses_quorum(cluster: Cluster, names: Iterable[str]) -> list[Objection]:
-    """Return an objection if the cluster has a quorum, and would have none without these nodes."""
-    gate = Gate(cluster)
-    return [each for each in gate.objections(names) if each.ground is Ground.QUORUM] if gate.has_quorum else []
+    return [each for each in found if each.ground in _NO_RETURN]
 
 
 def stranded(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -> list[str]:
@@ -34,4 +37,6 @@ def stranded(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -
     members = {name for name, account in accounts if account == configured_system_account(own)}
     named = [(node, node.server_name.value) for node in cluster.nodes if isinstance(node.server_name, Seen)]
     staying = [name for node, name in named if node.is_up and name not in dict(accounts)]
-    return staying if staying and loses_quorum(cluster, [node.name for node, name in named if name in members]) else []
+    gate, leaving = Gate(cluster), [node.name for node, name in named if name in members]
+    is_lost = staying and gate.has_quorum and any(each.ground is Ground.QUORUM for each in gate.objections(leaving))
+    return staying if is_lost else []

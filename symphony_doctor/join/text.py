@@ -106,6 +106,13 @@ def _memory_lines(plan: JoinPlan) -> Iterator[str]:
         )
 
 
+def file_lines(plan: JoinPlan) -> Iterator[str]:
+    """Yield the planned cluster settings of each node, without identities."""
+    for node in plan.nodes:
+        yield from ("", f"{node.name}: {node.shell.path('nats.config')}")
+        yield from (f"  {line}" for line in node.shown())
+
+
 def loss_lines(losses: Iterable[NamedLoss]) -> Iterator[str]:
     """Yield a warning for each loss."""
     for each in losses:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
@@ -14,21 +13,15 @@ from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord, read_state, read_streams
 from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
-from symphony_doctor.join.record import Phase
-from symphony_doctor.join.replicas import (
-    ReadRoom,
-    compare_with_earlier,
-    ledger_of,
-    present,
-    recorded,
-    vanished,
-    without_room,
-)
+from symphony_doctor.join.record import REVERSIBLE, Phase
+from symphony_doctor.join.replicas import compare_with_earlier, ledger_of, present, recorded, vanished, without_room
 from symphony_doctor.join.site import JoinFailed, Site, together, with_own_data
 from symphony_doctor.join.state import read_metafiles, restore_missing
+from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.model.words import plural
+from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import Record
 
 REMOVAL: Final = "To remove a node, run `symphony-doctor remove-node NODE`"
@@ -38,6 +31,7 @@ _ROUNDS: Final = 3
 
 _POLL: Final = 0.5
 _MOVED: Final = 60.0
+_DISMISSAL: Final = consent_of_join(returns=False, keeps_quorum=True)
 
 
 async def losses_of_undo(site: Site) -> list[NamedLoss]:
@@ -70,7 +64,7 @@ async def _served(site: Site, system: JetStream) -> tuple[StreamRecord, ...]:
 
 async def stop_unused_nodes(site: Site) -> bool:
     """Stop the other nodes if the primary's disk and the backups have all data. Return true if they have."""
-    if site.record.phase in {Phase.ADOPTED, Phase.STARTED, Phase.REPLICATED, Phase.COMPLETE}:
+    if site.record.phase not in REVERSIBLE:
         return False
     if site.record.phase is Phase.PREPARED:
         if await site.is_up():
@@ -92,14 +86,13 @@ async def _on_other_disks(site: Site) -> set[str]:
     return found
 
 
-async def withdraw(site: Site, room: ReadRoom) -> None:
+async def withdraw(site: Site) -> None:
     """Move all streams to the primary, so that it can run standalone with the current data, and stop the others."""
     for _ in range(_ROUNDS):
-        await site.start(site.nodes)
-        async with site.system() as system:
-            await site.members(system)
+        async with site.all_running() as system:
+            await site.verify_versions(system, (site.server_name,))
             await site.bring_back(system, len(site.nodes))
-            await _concentrate(site, system, room)
+            await _concentrate(site, system)
             await site.carry_out(system, "", len(site.nodes))
             await site.stop(site.others)
             # without a quorum, no stream is created any more
@@ -109,14 +102,12 @@ async def withdraw(site: Site, room: ReadRoom) -> None:
         if not new and all(each.config["num_replicas"] == 1 for each in own if each.is_file):
             site.complete(Phase.WITHDRAWN)
             return
-    await site.start(site.nodes)
-    async with site.system() as system:
-        await site.members(system)
+    async with site.all_running() as system:
         await site.bring_back(system, len(site.nodes))
     raise JoinFailed("clients keep creating streams in the cluster. Stop these clients during the undo")
 
 
-async def _concentrate(site: Site, system: JetStream, room: ReadRoom) -> None:
+async def _concentrate(site: Site, system: JetStream) -> None:
     """Scale each stream with data to one replica on the primary, and record the streams."""
     name, count = site.primary.name, len(site.nodes)
     every = await site.streams(system)
@@ -124,7 +115,7 @@ async def _concentrate(site: Site, system: JetStream, room: ReadRoom) -> None:
         raise JoinFailed(f"no credentials for account {account}: {why}. Use --repair-creds FILE or --temporary-keys")
     streams = with_own_data(every)
     away = [each for each in streams if name not in each.copies]
-    for (_, stream), reason in without_room(await room(), away, count).items():
+    for (_, stream), reason in without_room(await site.room(), away, count).items():
         raise JoinFailed(f"stream {stream} is not on {name}, and cannot get a replica there. {reason}")
     site.tell(f"Moving {len(streams)} streams to {name} alone")
     turns = asyncio.Semaphore(scaling.AT_ONCE)
@@ -161,15 +152,13 @@ async def _concentrate(site: Site, system: JetStream, room: ReadRoom) -> None:
 
 async def _moved(site: Site, system: JetStream, keys: Collection[tuple[str, str]]) -> tuple[StreamRecord, ...]:
     """Wait until only the primary has these streams and their consumers, and return all streams."""
-    name, until = site.primary.name, time.monotonic() + _MOVED
-    while True:
+    name, elsewhere = site.primary.name, list[str]()
+    async for _ in poll(_MOVED, _POLL):
         every = await site.streams(system)
         elsewhere = [each.name for each in every if each.key in keys and _holders(each) != {name}]
         if not elsewhere:
             return every
-        if time.monotonic() > until:
-            raise JoinFailed(f"{len(elsewhere)} streams are not on {name} alone, such as {elsewhere[0]}")
-        await asyncio.sleep(_POLL)
+    raise JoinFailed(f"{len(elsewhere)} streams are not on {name} alone, such as {elsewhere[0]}")
 
 
 def _holders(stream: StreamRecord) -> set[str]:
@@ -194,19 +183,20 @@ async def release(site: Site) -> None:
     async with site.system() as system:
         if await site.leader(system) is None:
             raise JoinFailed("the meta group has no leader. Start all nodes that were in the cluster")
-        if found := await site.objections(new, returns=False):
-            raise JoinFailed(f"cannot stop the new nodes. {found[0].sentence}")
         # until they are configured, the new nodes are not peers, and their disks can have streams of another identity
-        await (site.stop(new) if site.record.phase is Phase.RECORDED else _dismiss(site, system, new))
+        await (site.stop(new, _DISMISSAL) if site.record.phase is Phase.RECORDED else _dismiss(site, system, new))
         await site.remove_keys(system, len(site.nodes) - len(new))
 
 
 async def _dismiss(site: Site, system: JetStream, nodes: Sequence[PlannedNode]) -> None:
     """Stop and remove nodes without streams. Each may be a peer, also if it is down or still starting."""
-    for node in nodes:
-        if await read_state(system, node.name) and (served := await read_streams(system, node.name)):
-            raise JoinFailed(_has_streams(node, len(served)))
-    await site.stop(nodes)
+
+    async def verify() -> None:
+        for node in nodes:
+            if await read_state(system, node.name) and (served := await read_streams(system, node.name)):
+                raise JoinFailed(_has_streams(node, len(served)))
+
+    await site.stop(nodes, _DISMISSAL, verify)
     # only the disk of a stopped node shows all streams that it got
     for node in nodes:
         on_disk = await read_metafiles(node.shell, node.after.store, is_running=False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -15,14 +14,11 @@ from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.frame import Change, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeShell
-from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.engine.gating import Gating
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
-from symphony_doctor.errors import DoctorError
 from symphony_doctor.join.configuration import compose_files
-from symphony_doctor.join.site import JoinAccess
-from symphony_doctor.model.action import Action, RepairFailed, RepairUncertain
+from symphony_doctor.model.action import Action
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, confirmation
@@ -34,14 +30,14 @@ from symphony_doctor.remedies.executor import SETTLE, Executor
 from symphony_doctor.remedies.plan import make_plan
 from symphony_doctor.remedies.saved_report import limit_to_saved, read_saved
 from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text, plan_text, restarts_text
-from symphony_doctor.safety.gate import OUTAGE, Ground
+from symphony_doctor.safety.gate import Ground
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_of
 from symphony_doctor.workflows.fix_restarts import planned_restarts, restart_nodes, with_new_files
-from symphony_doctor.workflows.join import JoinRequest, join
+from symphony_doctor.workflows.join import join_for_fix
 
 _ROUNDS = 4
 """Diagnoses that are followed by repairs: a repaired cause can uncover another one."""
@@ -61,33 +57,6 @@ def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Acti
     return Executor(
         change, actions, access, lambda each: tell(outcome_text(each)), join=join_for_fix, compose=compose_files
     )
-
-
-async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
-    """Make a cluster of nodes that keeps the data of the first one."""
-    frame = change.frame
-    cluster, repair_access = frame.cluster, frame.access
-    # the identities differ, and the cluster gets that of the first node
-    alone = replace(cluster, nodes=tuple(each for each in cluster.nodes if each.name == shells[0].name))
-    system = frame.request.credentials or await system_user(repair_access, alone)
-    access = JoinAccess(system, repair_access.given, repair_access.tls, repair_access.makes_keys, frame.request.seconds)
-    mark = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
-    primary, *others = shells
-    node = cluster.node(primary.name)
-    request = JoinRequest(
-        tuple(shells), {}, access, frame.journal.directory, mark, confirmed=tuple(frame.options.confirmed)
-    )
-    try:
-        if node is None or not node.is_up:
-            # alone it has no quorum, and deletes nothing
-            await change.stop(others, OUTAGE)
-            await change.start(primary)
-        status = await join(request, frame.dialogue.known, frame.dialogue.warn, lambda _, name: not name)
-    except DoctorError as error:
-        raise RepairFailed(str(error)) from None
-    if status:
-        raise RepairUncertain("see the output of the join above for the remaining steps")
-    return f"{', '.join(each.name for each in shells)} are now one cluster"
 
 
 async def diagnose_and_repair(

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+import secrets
+import time
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
-from pathlib import Path
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.dialogue import APPLY
+from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeShell
-from symphony_doctor.errors import DoctorError, UsageError
-from symphony_doctor.join.configuration import PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.changes.repair_access import system_user
+from symphony_doctor.errors import DoctorError, InputError, UsageError
+from symphony_doctor.join.configuration import plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled
-from symphony_doctor.join.plan import JoinPlan, on_disk, plan_join
-from symphony_doctor.join.record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile, unfinished
-from symphony_doctor.join.replicas import ReadRoom
-from symphony_doctor.join.site import JoinAccess, JoinFailed, Site, Tell, with_own_data
+from symphony_doctor.join.plan import on_disk, plan_join
+from symphony_doctor.join.record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile
+from symphony_doctor.join.site import JoinFailed, Site, request_for, require_tested
 from symphony_doctor.join.steps import Join
-from symphony_doctor.join.text import loss_lines, plan_lines, wrapped
+from symphony_doctor.join.text import file_lines, loss_lines, plan_lines, wrapped
 from symphony_doctor.join.undo import (
     REMOVAL,
     leave,
@@ -30,25 +32,17 @@ from symphony_doctor.join.undo import (
     stop_unused_nodes,
     withdraw,
 )
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few
-from symphony_doctor.safety.preflight import Room
-from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.sources.collect import server_address
-from symphony_doctor.sources.request import Request
+from symphony_doctor.safety.gate import OUTAGE
 from symphony_doctor.workflows.check_selection import load_checks
-from symphony_doctor.workflows.diagnose import diagnose_with_snapshot
-from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.join_checks import check_plan, check_stops
 
 _HEALTHY_WITHIN = 60.0
-_PAUSE = 2.0
 _SHOWN = 20
-
-Agrees = Callable[[str, str], bool]
-"""Asks a question. With a name, the question is a loss that the name confirms."""
 
 
 class Mode(Enum):
@@ -61,16 +55,12 @@ class Mode(Enum):
 
 
 class JoinRequest(Struct, frozen=True):
-    """The nodes, the primary first, and how they are reached; ``mark`` names what is kept."""
+    """The nodes, the primary first, with the hosts of ``--address`` and the names of ``--replace``."""
 
     shells: tuple[NodeShell, ...]
     addresses: Mapping[str, str]
-    access: JoinAccess | None
-    folder: Path
-    mark: str
     replaced: tuple[str, ...] = ()
     mode: Mode = Mode.JOIN
-    confirmed: tuple[str, ...] = ()
 
     @property
     def places(self) -> tuple[str, ...]:
@@ -78,29 +68,42 @@ class JoinRequest(Struct, frozen=True):
         return tuple(each.place.identity for each in self.shells)
 
 
-async def join(request: JoinRequest, known: Secrets, tell: Tell, agrees: Agrees) -> int:
+async def join(request: JoinRequest, frame: Frame) -> int:
     """Join the nodes and return the exit status. Raises ``DoctorError`` where nothing was changed, or a step failed."""
-    file = RecordFile(request.folder, request.places[0])
+    file = RecordFile(frame.journal.directory, request.places[0])
     record = file.load()
     if request.mode is Mode.UNDO:
-        return await _undo(request, record, file, known, tell, agrees)
-    if record is not None and unfinished(record, request.places):
-        if record.phase is Phase.WITHDRAWN:
-            raise UsageError("an undo of the last join is not complete. Run it again with --undo")
-        if request.mode is not Mode.JOIN or request.access is None:
-            raise UsageError(f"a join of these nodes is not complete ({record.phase}). Run it again to continue it")
-        tell(f"Continuing the join at: {record.phase}")
-        nodes = await _planned_again(request, record)
-        if record.phase is Phase.RECORDED:
-            # files can have changed since the plan, and the nodes may still run
-            await check_stops(nodes, known, request.access, grows=record.grows)
-        site = Site(
-            nodes, record, file, request.access, tell, confirmed=request.confirmed, observe=_observer(request, known)
-        )
-        return await _carry_out(request, site, known)
+        return await _undo(request, record, file, frame)
+    if record is not None and record.phase not in {Phase.COMPLETE, Phase.CONFIGURED_ONLY}:
+        return await _resume(request, record, file, frame)
     if record is not None and _is_done(record, request):
         request = replace(request, replaced=())  # these nodes are replaced already
-    return await _begin(request, record, file, known, tell, agrees)
+    return await _begin(request, record, file, frame)
+
+
+async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
+    """Make a cluster of nodes that keeps the data of the first one, as a confirmed step of `fix`."""
+    outer, (primary, *others) = change.frame, shells
+    # the identities differ, and the cluster gets that of the first node
+    alone = replace(outer.cluster, nodes=tuple(each for each in outer.cluster.nodes if each.name == primary.name))
+    system = outer.request.credentials or await system_user(outer.access, alone)
+    frame = outer.at(replace(outer.request, credentials=system, tls=outer.access.tls))
+    frame.options = replace(outer.options, credentials=tuple(outer.access.given.values()))
+    frame.dialogue, frame.checks = replace(outer.dialogue, yes=True, out=outer.dialogue.err), ()
+    named = tuple(replace(each, place=replace(each.place, is_presumed=False)) for each in shells)
+    try:
+        if not any(each.is_up for each in alone.nodes):
+            # alone it has no quorum, and deletes nothing
+            await change.stop(others, OUTAGE)
+            await change.start(primary)
+        status = await join(JoinRequest(named, {}), frame)
+    except Declined:
+        status = 1
+    except DoctorError as error:
+        raise RepairFailed(str(error)) from None
+    if status:
+        raise RepairUncertain("see the output of the join above for the remaining steps")
+    return f"{', '.join(each.name for each in shells)} are now one cluster"
 
 
 def _is_done(record: JoinRecord, request: JoinRequest) -> bool:
@@ -109,65 +112,114 @@ def _is_done(record: JoinRecord, request: JoinRequest) -> bool:
     return is_same and record.phase is Phase.COMPLETE and bool(record.kept)
 
 
-async def _begin(
-    request: JoinRequest, last: JoinRecord | None, file: RecordFile, known: Secrets, tell: Tell, agrees: Agrees
-) -> int:
+async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile, frame: Frame) -> int:
     """Plan a new join, and do as much of it as is wanted. It takes over the keys that the ``last`` one has left."""
-    plan = await plan_join(
-        request.shells, request.addresses, request.access, lambda each: observe(each, known), request.replaced
-    )
-    for line in plan_lines(plan, request.mark):
-        tell(line)
-    await check_plan(plan, known, None if request.mode is Mode.CONFIG_ONLY or plan.is_complete else request.access)
-    record = JoinRecord(request.mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams, version=VERSION)
+    plan = await plan_join(request.shells, request.addresses, frame, request.replaced)
+    mark = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
+    record = JoinRecord(mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams, version=VERSION)
     record.replaced, record.inherits = request.replaced, plan.inherits
-    record.refilled = tuple(each.key for each in plan.streams if each.refills)
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
     record.keys = last.keys if last is not None else {}
-    site = Site(plan.nodes, record, file, request.access, tell, observe=_observer(request, known))
+    site = Site(plan.nodes, record, file, frame)
+    site.tell("\n".join(plan_lines(plan, mark)))
+    stops = plan.state is not None and request.mode is not Mode.CONFIG_ONLY and not plan.is_complete
+    await check_plan(plan, frame, stops=stops)
+
+    async def plan_again() -> None:
+        now = await plan_join(request.shells, request.addresses, frame, request.replaced)
+        if difference := plan.difference(now):
+            raise Outdated(difference)
+        if stops:
+            await check_stops(plan.nodes, frame, grows=plan.grows)
+        record.streams, record.server_version = now.streams, now.state.version if now.state else ""
+        record.refilled = tuple(each.key for each in now.streams if each.refills)
+
     if request.mode is Mode.DRY_RUN:
-        _tell_files(plan, tell)
-        return int(request.access is not None and not plan.is_complete and await _is_blocked(site))
+        site.tell("\n".join((*file_lines(plan), "", "Nothing was changed.")))
+        return int(stops and await _is_blocked(site))
     if plan.is_complete:
-        done = "These nodes are one cluster already, and all streams have their replicas."
-        if last is not None and last.keys and request.mode is Mode.JOIN:
-            tell(f"{done} Removing the temporary signing keys of the last join.")
-            await _remove_keys(Site(plan.nodes, last, file, request.access, tell))
-        else:
-            tell(f"{done} Nothing was changed.")
+        await _tidy(
+            Site(plan.nodes, last or record, file, frame), removes_keys=bool(last) and request.mode is Mode.JOIN
+        )
         return 0
     if request.mode is Mode.CONFIG_ONLY:
-        return await _write_only(plan, Join(site, _room(request, site, known)), agrees)
-    if request.access is None:
-        raise UsageError("--creds FILE is missing")
-    if (
-        await _is_blocked(site)
-        or not _are_confirmed(plan.losses, request, site, agrees)
-        or not agrees("Apply this plan?", "")
-    ):
-        tell("Nothing was changed.")
-        return 1
-    await site.enter_accounts()
-    site.complete(Phase.RECORDED)
-    return await _carry_out(request, site, known)
+        async with site.change("Write this configuration?", plan_again), site.all_directories():
+            await _write_only(site)
+        return 0
+    if await _is_blocked(site):
+        raise Declined("Nothing was changed")
+    _confirm_losses(plan.losses, site)
+    async with site.change(APPLY, plan_again), site.all_directories():
+        await site.enter_accounts()
+        site.complete(Phase.RECORDED)
+        return await _carry_out(site)
 
 
-async def _remove_keys(site: Site) -> None:
-    with locked([site.file.folder]):
-        async with site.system() as system:
-            await site.remove_keys(system, len(site.nodes))
+async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, frame: Frame) -> int:
+    """Continue an interrupted join, whose plan was confirmed."""
+    if record.places != request.places:
+        raise UsageError(
+            f"an earlier join is not complete ({record.phase}): {' '.join(record.places)}. To continue, run it with "
+            "the same nodes in the same order"
+        )
+    if record.phase is Phase.WITHDRAWN:
+        raise UsageError("an undo of the last join is not complete. Run it again with --undo")
+    if request.mode is not Mode.JOIN:
+        raise UsageError(f"a join of these nodes is not complete ({record.phase}). Run it again to continue it")
+    site = await _recorded_site(request, record, file, frame)
+    site.confirmed = frame.options.confirmed
+    site.tell(f"Continuing the join at: {record.phase}")
+
+    async def verify() -> None:
+        if not record.grows and Join(site).is_before_start:
+            record.server_version = await require_tested(site.nodes, frame.request, record.server_version)
+            if not record.server_version:
+                raise InputError(
+                    f"the NATS version of {site.primary.name} is unknown, because it is down. Nothing was changed. "
+                    "Run this command with --undo, which starts it, and then join again"
+                )
+        if record.phase is Phase.RECORDED:
+            # files can have changed since the plan, and the nodes may still run
+            await check_stops(site.nodes, frame, grows=record.grows)
+
+    async with site.change("", verify), site.all_directories():
+        return await _carry_out(site)
 
 
-def _are_confirmed(losses: Sequence[NamedLoss], request: JoinRequest, site: Site, agrees: Agrees) -> bool:
-    """Ask once for each name that loses something, and record the streams that do."""
-    names: dict[str, str] = {}
+async def _recorded_site(request: JoinRequest, record: JoinRecord, file: RecordFile, frame: Frame) -> Site:
+    files = await read_nodes(request.shells, request.addresses)
+    if record.inherits:
+        return Site(plan_nodes(files, inherited=record.replaced), record, file, frame)
+    nodes = plan_nodes(files, members=frozenset(record.members), former=frozenset(record.replaced))
+    return Site(nodes, record, file, frame)
+
+
+async def _tidy(site: Site, *, removes_keys: bool) -> None:
+    """Report that nothing is left to join, and remove the keys that the last join has left."""
+    done = "These nodes are one cluster already, and all streams have their replicas."
+    if not removes_keys or not (site.record.keys or await site.left_keys()):
+        site.tell(f"{done} Nothing was changed.")
+        return
+    site.tell(f"{done} Removing the temporary signing keys of the last join.")
+    async with site.change(""), site.system() as system:
+        site.save()
+        await site.remove_keys(system, len(site.nodes))
+
+
+def _say(site: Site, paragraph: str) -> None:
+    site.tell("\n".join(wrapped(paragraph)))
+
+
+def _confirm_losses(losses: Sequence[NamedLoss], site: Site) -> None:
+    """Ask once for each name that loses something, and record the streams that do. Raises ``Declined``."""
+    names: dict[str, list[str]] = {}
     for each in losses:
-        names[each.name] = f"{names[each.name]}. {each.text}" if each.name in names else each.text
-    site.record.confirmed = tuple(dict.fromkeys(each.key for each in losses if each.account))
-    lacking = [name for name, text in names.items() if name not in request.confirmed and not agrees(text, name)]
-    if lacking:
+        if each.name not in site.frame.options.confirmed:
+            names.setdefault(each.name, []).append(each.text)
+    if lacking := [it for it, texts in names.items() if not site.frame.dialogue.agrees_to_loss(". ".join(texts), it)]:
         site.tell(f"To confirm the loss, use {' '.join(map(confirmation, lacking))}")
-    return not lacking
+        raise Declined("Nothing was changed")
+    site.record.confirmed += tuple(dict.fromkeys(each.key for each in losses if each.account))
 
 
 async def _is_blocked(site: Site) -> bool:
@@ -177,62 +229,41 @@ async def _is_blocked(site: Site) -> bool:
     if not blocked:
         return False
     account, why = next(iter(blocked.items()))
-    for line in wrapped(
+    _say(
+        site,
         f"No credentials for {len(blocked)} accounts with streams: {first_few(blocked, 3)}. For {account}, {why}. "
-        f"Use --repair-creds FILE for each{'' if site.access.makes_keys else ', or --temporary-keys'}."
-    ):
-        site.tell(line)
+        f"Use --repair-creds FILE for each{'' if site.frame.options.temporary_keys else ', or --temporary-keys'}.",
+    )
     return True
 
 
-async def _planned_again(request: JoinRequest, record: JoinRecord) -> tuple[PlannedNode, ...]:
-    files = await read_nodes(request.shells, request.addresses)
-    if record.inherits:
-        return plan_nodes(files, inherited=record.replaced)
-    return plan_nodes(files, members=frozenset(record.members), former=frozenset(record.replaced))
-
-
-def _diagnosis_request(request: JoinRequest, site: Site) -> Request:
-    return Request(
-        directories=tuple(replace(each.shell.place, name=each.name) for each in site.nodes),
-        servers=tuple(server_address(f"nats://{each.client}", "--creds") for each in site.nodes),
-        credentials=site.access.system,
-        tls=site.access.tls,
-        environment=request.shells[0].environment,
-        read_logs=False,
-    )
-
-
-def _observer(request: JoinRequest, known: Secrets) -> Callable[[Site], Awaitable[Cluster]]:
-    return lambda site: observe(_diagnosis_request(request, site), known)
-
-
-def _room(request: JoinRequest, site: Site, known: Secrets) -> ReadRoom:
-    async def read() -> Room:
-        return Room.of_cluster(await observe(_diagnosis_request(request, site), known))
-
-    return read
-
-
-async def _carry_out(request: JoinRequest, site: Site, known: Secrets) -> int:
-    record, work = site.record, Join(site, _room(request, site, known))
-    with locked([site.file.folder]):
-        try:
-            await work.run()
-        except DoctorError as error:
-            raise JoinFailed(f"{error}. {await _after_failure(request, site)}") from None
-        except asyncio.CancelledError:
-            site.tell(_unfinished(record))
-            raise
-    site.tell("")
-    for reason, names in work.replication.limited.items():
-        for line in wrapped(f"Too few replicas for {first_few(names, 3)}: {reason}."):
-            site.tell(line)
+async def _carry_out(site: Site) -> int:
+    work = Join(site)
+    try:
+        await work.run()
+    except DoctorError as error:
+        raise JoinFailed(f"{error}. {await _after_failure(site)}") from None
+    except asyncio.CancelledError:
+        site.tell(_unfinished(site.record))
+        raise
+    site.tell("\n")
+    limited = work.replication.limited
+    for reason, names in limited.items():
+        _say(site, f"Too few replicas for {first_few(names, 3)}: {reason}.")
     _must_have_all(site, "join")
-    for line in _summary(site):
-        site.tell(line)
-    status = await _diagnose(_diagnosis_request(request, site), known, site.tell, is_whole=not work.replication.limited)
-    return max(status, bool(work.replication.limited))
+    for paragraph in _summary(site, work.replication.compared):
+        _say(site, paragraph)
+    # replicas that were left out do not come by themselves
+    await site.frame.wait_for(lambda it: not _errors(it), 0 if limited else _HEALTHY_WITHIN, load_checks(()).checks)
+    for each in (found := _errors(site.frame.report)):
+        site.tell(f"{each.severity.name} {each.code} {each.finding.title}")
+    if found or not limited:
+        site.tell("`symphony-doctor run` explains each finding." if found else "Healthy.")
+    return 1 if found or limited else 0
+
+
+def _errors(report: Report) -> list[ReportedFinding]:
+    return [each for each in report.findings if each.severity >= Severity.ERROR]
 
 
 def _unfinished(record: JoinRecord) -> str:
@@ -242,14 +273,14 @@ def _unfinished(record: JoinRecord) -> str:
     )
 
 
-async def _after_failure(request: JoinRequest, site: Site) -> str:
+async def _after_failure(site: Site) -> str:
     """Let a single instance run as before if its cluster did not come up; say how things stand."""
     record = site.record
     if not (record.grows or record.inherits):
         try:
             if await stop_unused_nodes(site):
                 site.tell("The join failed. Restoring the old configuration")
-                await _put_back(request, site, restarts=True)
+                await _put_back(site, restarts=True)
                 lost = "".join(f". {each}" for each in record.lost[:_SHOWN])
                 return f"The join was undone, and {site.primary.name} runs as before{lost}"
         except DoctorError as error:
@@ -267,127 +298,94 @@ def _must_have_all(site: Site, change: str) -> None:
         raise JoinFailed(f"{len(record.lost)} streams or consumers differ from before the {change}.{saved}")
 
 
-def _summary(site: Site) -> Iterable[str]:
+def _summary(site: Site, compared: Collection[tuple[str, str]]) -> Iterable[str]:
     record = site.record
-    streams = [each for each in with_own_data(record.streams) if each.key not in record.confirmed]
+    streams = [each for each in record.streams if each.key in compared and each.key not in record.confirmed]
     messages = sum(each.messages for each in streams)
     consumers = sum(each.is_durable for stream in streams for each in stream.consumers)
-    yield from wrapped(
+    yield (
         f"{', '.join(each.name for each in site.nodes)} are now one cluster of {len(site.nodes)} nodes. All replicas "
         f"of {len(streams)} streams were compared. They had {messages:,} messages and {consumers} consumers before."
     )
     if record.confirmed:
         names = ", ".join(f"{name} (account {account})" for account, name in record.confirmed)
-        yield from wrapped(f"As confirmed, these streams lost messages or positions: {names}")
+        yield (f"As confirmed, these streams lost messages or positions: {names}")
     if record.saved:
-        yield from wrapped(
-            f"A copy of the old storage stays on {site.primary.name} until you remove it: {record.saved}"
-        )
+        yield (f"A copy of the old storage stays on {site.primary.name} until you remove it: {record.saved}")
 
 
-async def _diagnose(request: Request, known: Secrets, tell: Tell, *, is_whole: bool) -> int:
-    """Report what the checks still find, as soon as nothing changes by itself any more."""
-    loop = asyncio.get_running_loop()
-    # replicas that were left out do not come by themselves
-    until = loop.time() + (_HEALTHY_WITHIN if is_whole else 0)
-    while True:
-        report, _ = await diagnose_with_snapshot(request, load_checks(()).checks, known)
-        found = [each for each in report.findings if each.severity >= Severity.ERROR]
-        if not found or loop.time() > until:
-            break
-        await asyncio.sleep(_PAUSE)
-    for each in found:
-        tell(f"{each.severity.name} {each.code} {each.finding.title}")
-    if found or is_whole:
-        tell("Healthy." if not found else "`symphony-doctor run` explains each finding.")
-    return 1 if found else 0
-
-
-def _tell_files(plan: JoinPlan, tell: Tell) -> None:
-    """Show the planned cluster settings of each node; identities stay out of it."""
-    for node in plan.nodes:
-        tell("")
-        tell(f"{node.name}: {node.shell.path('nats.config')}")
-        for line in node.shown():
-            tell(f"  {line}")
-    tell("")
-    tell("Nothing was changed.")
-
-
-async def _write_only(plan: JoinPlan, work: Join, agrees: Agrees) -> int:
-    site, tell = work.site, work.site.tell
-    if not agrees("Write this configuration?", ""):
-        tell("Nothing was changed.")
-        return 1
+async def _write_only(site: Site) -> None:
     site.save()
-    with locked([site.file.folder]):
-        await work.write_files()
-    tell("")
-    first = plan.nodes[0].name
-    if not plan.grows and await on_disk(site.primary):
-        for line in wrapped(
-            f"WARNING: do not start or restart these nodes yet. {first} has streams, and a cluster deletes streams "
-            "that it does not know. Run the same command without --config-only to keep them."
-        ):
-            tell(line)
+    await Join(site).write_files()
+    site.tell("\n")
+    if not site.record.grows and await on_disk(site.primary):
+        _say(
+            site,
+            f"WARNING: do not start or restart these nodes yet. {site.primary.name} has streams, and a cluster deletes "
+            "streams that it does not know. Run the same command without --config-only to keep them.",
+        )
     else:
-        tell("The configuration is written. Start the new nodes one at a time.")
-    return 0
+        site.tell("The configuration is written. Start the new nodes one at a time.")
 
 
-async def _undo(
-    request: JoinRequest, record: JoinRecord | None, file: RecordFile, known: Secrets, tell: Tell, agrees: Agrees
-) -> int:
+async def _undo(request: JoinRequest, record: JoinRecord | None, file: RecordFile, frame: Frame) -> int:
     """Let the primary run as before the join, with all that is new, and put all files back."""
     if record is None or (not record.kept and record.phase in {Phase.COMPLETE, Phase.CONFIGURED_ONLY}):
         raise UsageError("nothing to undo: no join of this primary is recorded")
-    _must_be_reversible(request, record)
-    first, is_running = request.shells[0], record.phase is not Phase.CONFIGURED_ONLY
-    site = Site(
-        await _planned_again(request, record), record, file, request.access, tell, observe=_observer(request, known)
-    )
-    is_instance = is_running and not record.grows and not record.inherits
-    question = f"Restore the old configuration of {len(request.shells)} nodes?"
-    if record.phase not in REVERSIBLE:
-        question = f"Move all streams to {first.name}, stop the other nodes, and restore the old configuration?"
-    if record.phase not in REVERSIBLE:
-        record.refilled = refilled(await observe(_diagnosis_request(request, site), known))
-    losses = await losses_of_undo(site) if is_instance and record.phase is not Phase.WITHDRAWN else []
-    for line in loss_lines(losses):
-        tell(line)
-    earlier = record.confirmed if record.phase in REVERSIBLE else ()
-    if not _are_confirmed(losses, request, site, agrees) or not agrees(question, ""):
-        tell("Nothing was changed.")
-        return 1
-    record.confirmed += earlier
-    with locked([file.folder]):
-        if record.phase is Phase.COMPLETE:
-            record.lost.clear()
-        if record.grows and is_running:
-            await release(site)
-        elif is_running and not await stop_unused_nodes(site):
-            room = _room(request, site, known)
-            await Join(site, room).connect()
-            await withdraw(site, room)
-        await _put_back(request, site, restarts=is_running and not record.grows)
-    _must_have_all(site, "undo")
-    return 0
-
-
-def _must_be_reversible(request: JoinRequest, record: JoinRecord) -> None:
     if record.places != request.places:
         raise UsageError(f"the last join had other nodes: {' '.join(record.places)}")
     if record.phase not in REVERSIBLE and (record.grows or record.inherits):
         raise UsageError(_why_final(record, request.shells[0].name))
-    has_cluster = record.phase not in REVERSIBLE or record.phase is Phase.PREPARED
-    has_cluster |= record.grows and record.phase is not Phase.CONFIGURED_ONLY
-    if request.access is None and (record.keys or record.is_held or has_cluster):
+    site, is_running = await _recorded_site(request, record, file, frame), record.phase is not Phase.CONFIGURED_ONLY
+    losses = await _plan_undo(site) if is_running else []
+    site.tell("\n".join(loss_lines(losses)))
+    question = f"Restore the old configuration of {len(site.nodes)} nodes?"
+    if record.phase not in REVERSIBLE:
+        question = f"Move all streams to {site.primary.name}, stop the other nodes, and restore the old configuration?"
+        record.confirmed = ()
+    _confirm_losses(losses, site)
+
+    async def plan_again() -> None:
+        for each in await _plan_undo(site) if is_running else ():
+            if each.key not in record.confirmed:
+                raise Outdated(each.text)
+
+    async with site.change(question, plan_again):
+        await _take_back(site, is_running=is_running)
+    _must_have_all(site, "undo")
+    return 0
+
+
+async def _take_back(site: Site, *, is_running: bool) -> None:
+    record = site.record
+    if record.phase is Phase.COMPLETE:
+        record.lost.clear()
+    if record.grows and is_running:
+        await release(site)
+    elif is_running and not await stop_unused_nodes(site):
+        await Join(site).connect()
+        await withdraw(site)
+    await _put_back(site, restarts=is_running and not record.grows)
+
+
+async def _plan_undo(site: Site) -> list[NamedLoss]:
+    """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``."""
+    frame, record, moves_streams = site.frame, site.record, site.record.phase not in REVERSIBLE
+    has_cluster = moves_streams or record.grows or record.phase is Phase.PREPARED
+    if frame.request.credentials is None and (has_cluster or record.is_held or record.keys or await site.left_keys()):
         raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
+    if moves_streams or record.grows:
+        frame.request = request_for(frame.request, [each for each in site.nodes if moves_streams or each.is_member])
+        record.refilled = refilled(await frame.observe())
+    if moves_streams:
+        # any other undo only puts the server's own files back, and is the way out of a refusal
+        await require_tested(site.nodes, frame.request)
+    return [] if record.grows or record.inherits or record.phase is Phase.WITHDRAWN else await losses_of_undo(site)
 
 
-async def _put_back(request: JoinRequest, site: Site, *, restarts: bool) -> None:
+async def _put_back(site: Site, *, restarts: bool) -> None:
     """Put all files back. With ``restarts``, the other nodes are stopped, and the primary runs as before afterwards."""
-    first, record, tell = request.shells[0], site.record, site.tell
+    first, record, tell = site.primary.shell, site.record, site.tell
     if restarts:
         await stop_clustered_primary(site)
         # from here on the files of a cluster are incomplete, so only an undo may go on
@@ -395,22 +393,22 @@ async def _put_back(request: JoinRequest, site: Site, *, restarts: bool) -> None
         record.kept[:] = [each for each in record.kept if not (is_moved and each.is_sealed)]
         site.complete(Phase.WITHDRAWN)
     for each in reversed(record.kept):
-        await request.shells[each.node].put_back(each.path, each.kept, is_new=each.is_new)
-        tell(f"{request.shells[each.node].name}: {each.path}")
-    files = await read_nodes(request.shells[:1], request.addresses)
+        await site.nodes[each.node].shell.put_back(each.path, each.kept, is_new=each.is_new)
+        tell(f"{site.nodes[each.node].shell.name}: {each.path}")
+    files = await read_nodes((first,), {})
     if restarts:
         await site.start((site.primary,))
-        if request.access is not None:
+        if site.frame.request.credentials is not None:
             await leave(site)
     record.kept.clear()
     site.complete(Phase.COMPLETE)
     tell("The old configuration is restored." + (f" Only {first.name} was started." if restarts else ""))
     if restarts and files[0].config is not None and files[0].config.cluster is not None:
-        for line in wrapped(
+        _say(
+            site,
             f"WARNING: do not start the other nodes. The old configuration of {first.name} has a cluster block, and a "
-            "cluster deletes streams that it does not know."
-        ):
-            tell(line)
+            "cluster deletes streams that it does not know.",
+        )
 
 
 def _why_final(record: JoinRecord, primary: str) -> str:

@@ -8,24 +8,23 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.frame import Frame
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.plan import JoinPlan
-from symphony_doctor.join.site import JoinAccess
 from symphony_doctor.join.stops import cannot_return, stranded
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.words import join_names
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import FileSystem, Kind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.check_selection import choose, load_checks
-from symphony_doctor.workflows.gather import cluster_of, gather, observe
+from symphony_doctor.workflows.gather import cluster_of, gather
 
 _FAMILIES: Final = ("CF", "ID", "RT")
 
@@ -61,14 +60,18 @@ class _PlannedHosts(NodeHosts):
         return _PlannedFiles(super().files(node), self._planned.get(node.place, {}))
 
 
-async def check_plan(plan: JoinPlan, known: Secrets, access: JoinAccess | None) -> None:
-    """Raise ``InputError`` if the planned files have new errors, or for the reasons of ``check_stops``.
-
-    ``access`` is ``None`` for a join that stops no node.
-    """
+async def check_plan(plan: JoinPlan, frame: Frame, *, stops: bool) -> None:
+    """Raise ``InputError`` if the planned files have new errors. If it ``stops`` nodes, also ``check_stops``."""
+    for node in plan.nodes:
+        # nobody has asked for its identity and its data to be replaced
+        if node.shell.place.is_presumed and not node.is_member:
+            raise InputError(
+                f"--ssh found {node.shell.place.place}, which is not known to be in the cluster. Specify all nodes, "
+                "without --ssh"
+            )
     checks = choose(load_checks(()), _FAMILIES, ())
-    planned = await _read(plan.nodes, known, is_planned=True)
-    before, after = diagnose(checks, await _read(plan.nodes, known, is_planned=False)), diagnose(checks, planned)
+    planned = await _read(plan.nodes, frame, is_planned=True)
+    before, after = diagnose(checks, await _read(plan.nodes, frame, is_planned=False)), diagnose(checks, planned)
     present = {(each.code, each.finding.title) for each in before.findings}
     found = [
         f"{each.code} {each.finding.title}"
@@ -77,15 +80,15 @@ async def check_plan(plan: JoinPlan, known: Secrets, access: JoinAccess | None) 
     ]
     if found:
         raise InputError(f"the planned configuration has errors: {'; '.join(found)}. Nothing was changed")
-    if access is not None:
-        await check_stops(plan.nodes, known, access, grows=plan.grows, planned=planned)
+    if stops:
+        await check_stops(plan.nodes, frame, grows=plan.grows, planned=planned)
 
 
 async def check_stops(
-    nodes: Sequence[PlannedNode], known: Secrets, access: JoinAccess, *, grows: bool, planned: Cluster | None = None
+    nodes: Sequence[PlannedNode], frame: Frame, *, grows: bool, planned: Cluster | None = None
 ) -> None:
     """Raise ``InputError`` if a node could not come back, or if another cluster needs it for its quorum."""
-    planned = planned or await _read(nodes, known, is_planned=True)
+    planned = planned or await _read(nodes, frame, is_planned=True)
     # the members of a cluster that grows keep running
     if found := cannot_return(planned, [each.name for each in nodes if not (grows and each.is_member)]):
         reasons = "; ".join(each.text for each in found)
@@ -97,24 +100,24 @@ async def check_stops(
             request = Request(
                 directories=(node.shell.place,),
                 environment=node.shell.environment,
-                tls=access.tls,
+                tls=frame.request.tls,
                 read_logs=False,
                 uses_seeds=False,
             )
-            if others := stranded(await observe(request, known), config, joining):
+            if others := stranded(await frame.at(request).observe(), config, joining):
                 raise InputError(
                     f"{node.name} is in another cluster with {join_names(others)}, which would lose its quorum. "
                     "Nothing was changed. Remove the node from that cluster first, or stop that cluster"
                 )
 
 
-async def _read(nodes: Sequence[PlannedNode], known: Secrets, *, is_planned: bool) -> Cluster:
+async def _read(nodes: Sequence[PlannedNode], frame: Frame, *, is_planned: bool) -> Cluster:
     """Return the cluster that the files of the nodes describe, now or as planned."""
     places = tuple(replace(each.shell.place, name=each.name) for each in nodes)
     environment = nodes[0].shell.environment
     request = Request(directories=places, network=False, environment=environment, read_logs=False)
     hosts = _PlannedHosts(nodes, environment) if is_planned else NodeHosts(environment)
     try:
-        return cluster_of(await gather(request, known, hosts))
+        return cluster_of(await gather(request, frame.dialogue.known, hosts))
     finally:
         await hosts.close()

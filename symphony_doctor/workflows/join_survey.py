@@ -7,48 +7,49 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
-from symphony_doctor.changes.repair_access import repair_access_of, system_user, with_working_directory
-from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.repair_access import system_user, with_working_directory
+from symphony_doctor.join.configuration import read_nodes
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
-from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.gather import observe
 
 
 class Survey(Struct, frozen=True):
-    """The nodes, and a user from a seed of the primary or why there is none. ``is_up``: the primary has a process."""
+    """The nodes, and the primary's system account. ``is_up``: the primary has a process."""
 
     shells: tuple[NodeShell, ...]
-    system: Credentials | str
+    account: str | None
+    user: Credentials | str
+    """a user from a seed of the primary, or why none can be made"""
     tls: Tls
     is_up: bool
 
 
-async def survey(shells: Sequence[NodeShell], tls: Tls, known: Secrets, seconds: float, *, uses_seeds: bool) -> Survey:
+async def survey(shells: Sequence[NodeShell], frame: Frame) -> Survey:
     """Read the files of each node, the primary first. Each is read alone: they are not one cluster yet."""
     found = []
     for shell in shells:
-        request = Request(
-            (shell.place,),
-            network=False,
-            seconds=seconds,
-            environment=shell.environment,
-            tls=tls,
-            read_logs=False,
-            uses_seeds=uses_seeds,
-        )
-        cluster = await observe(request, known)
-        node = next((each for each in cluster.nodes if each.directory is not None), None)
+        alone = frame.at(replace(frame.request, directories=(shell.place,), network=False, read_logs=False))
+        node = next((each for each in (await alone.observe()).nodes if each.directory is not None), None)
         place = shell.place if node is None else with_working_directory(shell.place, node)
-        found.append((replace(shell, place=place), request, cluster, node))
-    _, request, cluster, primary = found[0]
-    repair_access = repair_access_of(request, RepairOptions(), cluster)
-    system: Credentials | str
+        found.append((replace(shell, place=place), alone, node is not None and node.has_process))
+    _, primary, is_up = found[0]
+    user: Credentials | str
     try:
-        system = await system_user(repair_access, cluster)
+        user = await system_user(replace(primary.access, given={}), primary.cluster)
     except RepairRefused as error:
-        system = str(error)
-    is_up = primary is not None and primary.has_process
-    return Survey(tuple(each for each, *_ in found), system, repair_access.tls, is_up)
+        user = str(error)
+    return Survey(tuple(each for each, *_ in found), system_account(primary.cluster), user, primary.access.tls, is_up)
+
+
+async def unnamed_peers(
+    peers: Sequence[NodeShell], named: Sequence[NodeShell], replaced: Sequence[str]
+) -> list[NodeShell]:
+    """Return the ``peers`` that stay in the cluster, and that are not ``named`` under any name of their hosts."""
+    places = {(each.machine, each.shell.directory) for each in await read_nodes(named, {})}
+    files = await read_nodes(peers, {})
+    return [
+        it.shell for it in files if (it.machine, it.shell.directory) not in places and it.server_name not in replaced
+    ]

@@ -9,6 +9,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.remedies.actions._words import missing_parameters
+from symphony_doctor.safety.server_files import untested, versions_in
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -17,6 +18,8 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
         return Refusal(lacking)
     if any(map(is_in_container, cluster.nodes)):
         return Refusal("the doctor cannot join nodes in containers. Run the commands of the finding")
+    if reason := untested(versions_in(cluster)):
+        return Refusal(reason)
     primary = parameters["primary"]
     others = tuple(node.name for node in cluster.nodes if node.name != primary)
     if not others or cluster.node(primary) is None:

@@ -79,7 +79,7 @@ def test_an_undo_does_not_stop_a_new_node_that_the_quorum_needs(tmp_path: Path) 
             await sample_data.wait_settled(one.lab, ("node1", "node2", "node4"))
             done = await asyncio.to_thread(one.join, *nodes, options=("--undo", "--yes"))
             one.reload()
-            assert "cannot stop the new nodes. Quorum" in " ".join(done.stderr.split()), done
+            assert "node4 was not stopped: Quorum" in " ".join(done.stderr.split()), done
             assert one.lab.node("node4").pid is not None
         finally:
             one.reload()

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.lock import locked
 from symphony_doctor.cli import main
 from symphony_doctor.join.configuration import read_config
 from symphony_doctor.join.nats_config import NodeNetwork, joining_config, without_tag
@@ -152,4 +153,18 @@ def test_a_join_that_cannot_be_undone_says_why(
     before = contents(tmp_path)
     assert join(tmp_path, *places, "--undo", "--yes") == 2
     assert why in capsys.readouterr().err.replace("\n", " ")
+    assert contents(tmp_path) == before
+
+
+@pytest.mark.parametrize("mode", ["--config-only", "--undo"])
+@pytest.mark.parametrize("folder", ["journal", "node1", "node2"])
+def test_the_lock_of_another_command_stops_a_join(
+    tmp_path: Path, identity: Identity, capsys: pytest.CaptureFixture[str], folder: str, mode: str
+) -> None:
+    nodes = write(tmp_path, "node1", 21000, identity), tmp_path / "node2"
+    assert join(tmp_path, *nodes, "--config-only", "--yes") == 0
+    before = contents(tmp_path)
+    with locked([tmp_path / folder]):
+        assert join(tmp_path, *nodes, mode, "--yes") == 2
+    assert "another symphony-doctor is running" in capsys.readouterr().err
     assert contents(tmp_path) == before

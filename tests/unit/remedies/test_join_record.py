@@ -14,14 +14,22 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.changes.account_logins import AccountLogins
+from symphony_doctor.changes.dialogue import Dialogue
+from symphony_doctor.changes.frame import Outdated
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.temporary_keys import KeyRecord
+from symphony_doctor.errors import InputError, LockedError
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
 from symphony_doctor.join.memory import NamedLoss, restart_losses
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
 from symphony_doctor.join.replicas import recorded, vanished
 from symphony_doctor.join.site import JoinFailed, Site
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.model.evidence import NOT_ASKED
+from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows import join as workflow
+from symphony_doctor.workflows.frames import open_frame
 
 from .join_nodes import planned_nodes
 
@@ -35,8 +43,11 @@ class Joining:
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         nodes = planned_nodes(folder)
+        (folder / "node1" / "accounts" / "A.jwt").touch()
         self.plan = JoinPlan(nodes, state=_OLD)
-        self.request = workflow.JoinRequest(tuple(each.shell for each in nodes), {}, object(), folder, "1")  # type: ignore[arg-type]
+        self.request = workflow.JoinRequest(tuple(each.shell for each in nodes), {})
+        self.frame = open_frame(Request(), RepairOptions(journal=folder))
+        self.keys = KeyRecord(self.frame.journal)
         self.file = RecordFile(folder, self.request.places[0])
         self.lines: list[str] = []
         self.removable: set[str] = set()
@@ -44,9 +55,6 @@ class Joining:
         """streams that clients create after the plan"""
 
         class Offline(Site):
-            def __init__(self, nodes, record, file, _access, tell, **more) -> None:  # type: ignore[no-untyped-def]
-                super().__init__(nodes, record, file, None, tell, **more)
-
             @asynccontextmanager
             async def system(self) -> AsyncIterator[Client]:
                 yield Client()
@@ -57,13 +65,16 @@ class Joining:
         async def nothing(*_: object, **__: object) -> None:
             return None
 
+        async def down(*_: object) -> object:
+            return NOT_ASKED
+
         async def plan(*_: object) -> JoinPlan:
             return self.plan
 
         async def remove_key(_logins: object, _system: object, _account: str, key: str, _servers: int) -> bool:
             return key in self.removable
 
-        async def steps(_request: object, site: Site, _known: object) -> int:
+        async def steps(site: Site) -> int:
             site.record.streams += self.later
             await site.carry_out(Client(), "symphony", 1)
             await site.remove_keys(Client(), 3)
@@ -76,18 +87,20 @@ class Joining:
         monkeypatch.setattr(workflow, "check_stops", nothing)
         monkeypatch.setattr(workflow, "_is_blocked", nothing)
         monkeypatch.setattr(workflow, "_carry_out", steps)
+        monkeypatch.setattr("symphony_doctor.join.site.find_endpoint", down)
         monkeypatch.setattr(Site, "enter_accounts", nothing)
         monkeypatch.setattr(AccountLogins, "remove_key", remove_key)
 
     def has(self, *streams: StreamRecord) -> None:
         self.plan = replace(self.plan, streams=streams, losses=tuple(restart_losses(streams, _OLD, "symphony")))
 
-    def was_at(self, phase: Phase, *streams: StreamRecord, **keys: list[str]) -> None:
-        self.file.save(JoinRecord("0", self.request.places, phase, streams=streams, keys=keys))
+    def was_at(self, phase: Phase, *streams: StreamRecord, version: str = _OLD.version, **keys: list[str]) -> None:
+        self.file.save(JoinRecord("0", self.request.places, phase, streams=streams, keys=keys, server_version=version))
 
     def run(self, *confirmed: str) -> JoinRecord:
-        request = replace(self.request, confirmed=confirmed)
-        assert asyncio.run(workflow.join(request, Secrets(bytes(16)), self.lines.append, lambda _, name: not name)) == 0
+        self.frame.options = replace(self.frame.options, confirmed=frozenset(confirmed))
+        self.frame.dialogue = replace(self.frame.dialogue, yes=True, out=self.lines.append)
+        assert asyncio.run(workflow.join(self.request, self.frame)) == 0
         record = self.file.load()
         assert record is not None
         return record
@@ -115,8 +128,8 @@ def test_a_stream_of_the_same_name_in_another_account_is_compared(joining: Joini
 def test_one_name_confirms_each_loss_that_the_plan_shows(joining: Joining) -> None:
     joining.has(_IN_MEMORY, replace(_IN_MEMORY, account="C"))
     assert joining.run("TASKS").confirmed == (("A", "TASKS"), ("C", "TASKS"))
-    assert "(account A)" in " ".join(joining.lines)
-    assert "(account C)" in " ".join(joining.lines)
+    assert "(account A)" in " ".join(" ".join(joining.lines).split())
+    assert "(account C)" in " ".join(" ".join(joining.lines).split())
 
 
 def test_the_name_of_a_node_confirms_no_stream(joining: Joining) -> None:
@@ -153,10 +166,10 @@ def test_a_record_with_names_alone_opens(tmp_path: Path, streams: tuple[StreamRe
     assert is_compared(read, _ON_DISK) is not is_exempt
 
 
-def test_a_key_stays_in_the_record_until_its_removal_is_confirmed(joining: Joining) -> None:
+def test_the_key_of_an_old_record_stays_in_the_journal_until_its_removal_is_confirmed(joining: Joining) -> None:
     joining.was_at(Phase.REPLICATED, A=["GONE", "LEFT"], B=["GONE"])
     joining.removable = {"GONE"}
-    assert joining.run().keys == {"A": ["LEFT"]}
+    assert (joining.run().keys, joining.keys.left()) == ({}, [("A", "LEFT")])
     assert "may still have the temporary signing key LEFT" in joining.lines[-1]
 
 
@@ -166,9 +179,60 @@ def test_the_next_join_removes_a_key_that_was_left(
 ) -> None:
     monkeypatch.setattr(JoinPlan, "is_complete", is_complete)
     joining.was_at(Phase.COMPLETE, A=["LEFT"])
-    assert joining.run().keys == {"A": ["LEFT"]}
-    joining.removable = {"LEFT"}
+    assert (joining.run().keys, joining.keys.left()) == ({}, [("A", "LEFT")])
+    joining.keys.added("OF_ANOTHER_CLUSTER", "OTHER")
+    joining.removable = {"LEFT", "OTHER"}
     record = joining.run()
-    assert record.keys == {}
+    assert joining.keys.left() == [("OF_ANOTHER_CLUSTER", "OTHER")]
     # an undo needs the record of the join that made the cluster
-    assert record.mark == ("0" if is_complete else "1")
+    assert (record.mark == "0") is is_complete
+
+
+@pytest.mark.parametrize(("version", "words"), [("", "is unknown.*--undo"), ("2.16.0", "2.16.0, which is not tested")])
+def test_a_stopped_primary_needs_a_tested_version_in_the_record(joining: Joining, version: str, words: str) -> None:
+    joining.was_at(Phase.SAVED, version=version)
+    with pytest.raises(InputError, match=words):
+        joining.run()
+
+
+def test_the_record_has_the_version_for_a_join_that_continues(joining: Joining) -> None:
+    assert joining.run().server_version == _OLD.version
+
+
+@pytest.mark.parametrize("event", ["was edited", "TASKS is in memory", "a quorum now", "another join"])
+def test_a_change_during_the_prompt_outdates_the_plan(
+    joining: Joining, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, event: str
+) -> None:
+    def agrees(*_: object) -> bool:
+        first, *others = joining.plan.nodes
+        if event == "was edited":
+            joining.plan = replace(joining.plan, nodes=(replace(first, before=replace(first.before, nats="")), *others))
+        elif event == "a quorum now":
+            joining.plan = replace(joining.plan, grows=True)
+        elif event == "another join":
+            joining.was_at(Phase.SAVED)
+        else:
+            joining.has(_IN_MEMORY)
+        return True
+
+    monkeypatch.setattr(Dialogue, "agrees", agrees)
+    with pytest.raises(Outdated, match=event):
+        joining.run()
+    assert not (tmp_path / "node2").exists()
+
+
+@pytest.mark.parametrize("folder", [".", "node1", "node3"])
+@pytest.mark.parametrize("phase", [Phase.COMPLETE, Phase.SAVED], ids=["new", "continued"])
+def test_a_join_locks_the_journal_and_each_node(
+    joining: Joining, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, phase: Phase, folder: str
+) -> None:
+    """The directory of node3 does not exist before the join."""
+
+    async def another_command(_site: Site) -> int:
+        with locked([tmp_path / folder]):
+            return 0
+
+    joining.was_at(phase)
+    monkeypatch.setattr(workflow, "_carry_out", another_command)
+    with pytest.raises(LockedError):
+        joining.run()

@@ -7,10 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
 from symphony_doctor.join import plan as join_plan
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.safety.preflight import AccountRoom, Room
+from symphony_doctor.sources.nats.credentials import Credentials
+from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.frames import open_frame
 
 from .join_nodes import planned_nodes
 
@@ -36,10 +40,12 @@ def test_the_plan_counts_reservations_as_the_version_of_the_server_does(
         return 0
 
     monkeypatch.setattr(join_plan, "_primary", primary)
-    for name in ("_snapshot", "_must_be_adoptable", "_must_have_space"):
+    for name in ("require_tested", "_must_be_adoptable", "_must_have_space"):
         monkeypatch.setattr(join_plan, name, nothing)
     monkeypatch.setattr(join_plan, "refilled", lambda _: ())
     monkeypatch.setattr(Room, "of_cluster", lambda _: room)
     shells = [each.shell for each in planned_nodes(tmp_path)]
-    plan = asyncio.run(join_plan.plan_join(shells, {}, object(), nothing))  # type: ignore[arg-type]
+    frame = open_frame(Request(credentials=Credentials()), RepairOptions(journal=tmp_path))
+    monkeypatch.setattr(frame, "observe", nothing)
+    plan = asyncio.run(join_plan.plan_join(shells, {}, frame))
     assert {name for _, name in plan.limited} == limited
