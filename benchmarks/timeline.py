@@ -14,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from benchmarks._paired import alternate, memory, milliseconds, print_ratio, ratios
-from symphony_doctor.formats.logs.history import READERS
+from symphony_doctor.formats.logs.history import FRAGMENTS
 
 ROUNDS = 3
 MEGABYTES = 1_000
@@ -51,7 +51,7 @@ def main(rounds: int, megabytes: int) -> None:
             _write(node, megabytes * 1_000_000 // len(nodes))
         doctor = [str(Path(sys.executable).with_name("symphony-doctor")), "timeline", "--offline"]
         doctor += [f"--since={_BEGIN.isoformat()}", *(f"--node={each}" for each in nodes)]
-        grep = ["env", "LC_ALL=C", "grep", "-c", "-F", *(f"--regexp={each.decode()}" for each in READERS)]
+        grep = ["env", "LC_ALL=C", "grep", "-c", "-F", *(f"--regexp={each.decode()}" for each in FRAGMENTS)]
         seconds = alternate({"timeline": doctor, "grep": [*grep, *(f"{each}/nats.log" for each in nodes)]}, rounds)
         size = memory(doctor)
     print(f"{megabytes:,} MB of logs:")

@@ -8,27 +8,28 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
 from symphony_doctor.model.timeline import Absence, Event, EventKind, Outage
 from symphony_doctor.timeline.log_clocks import NodeHistory
 
-_STALL_DELAY: Final = 11.0
+_STALL_DELAY: Final = timing.LOST_QUORUM + timing.HEARTBEAT
 """Seconds from the last contact to the first complaint. raft.go waits 10 s, and then for the next timer of a stream."""
 
 _VAGUE: Final = 2.0
 """Seconds by which that estimate is often too early."""
 
-_STALL_REPEATS: Final = 30.0
+_STALL_REPEATS: Final = timing.LOST_QUORUM_SIGNAL + timing.LOST_QUORUM
 """Seconds after which a server would have repeated its complaint."""
 
-_FIRST_ELECTION: Final = 5.0
+_FIRST_ELECTION: Final = timing.ELECTION_TIMEOUT_MIN + timing.HEARTBEAT
 """Seconds from the loss of a node to the first election for one of its streams; raft.go waits 4 to 9 s."""
 
-_SOONEST_ELECTION: Final = 3.0
+_SOONEST_ELECTION: Final = timing.ELECTION_TIMEOUT_MIN - timing.HEARTBEAT
 """The same at least: the last heartbeat can be a second older."""
 
-_STALE: Final = 120.0
+_STALE: Final = 4 * timing.ROUTE_PING
 """Seconds within which a server closes a route that does not answer its pings."""
 
 _AT_ONCE: Final = 1.0

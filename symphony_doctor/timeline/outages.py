@@ -13,16 +13,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.timeline import Absence, EventKind, Outage, Scope
 from symphony_doctor.timeline.absences import Witnesses
 from symphony_doctor.timeline.log_clocks import NodeHistory
 
-SHORTEST: Final = 4.0
+SHORTEST: Final = timing.ELECTION_TIMEOUT_MIN
 """Seconds from which on a pause of writes is an outage. A handover takes less, an election at least that."""
 
-_ROUND: Final = 10.0
-"""Seconds within which an election ends, or the next round begins (raft.go: 9 s at most)."""
+_ROUND: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
+"""Seconds within which an election ends, or the next round begins."""
 
 _MOST_ROUNDS: Final = 3
 

@@ -29,6 +29,7 @@ from symphony_doctor.formats.logs.messages import (
     stored_streams,
 )
 from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.model import timing
 from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Log, LogEvent, LogKind, RepeatedLine
 
 SILENCE: Final = 300.0
@@ -56,8 +57,6 @@ _LONG_HISTORY: Final = 10_000
 _IDENTIFYING: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
 _REPEATS: Final = 3
 """Lines from which on an unknown complaint is kept."""
-_CLEANS_UP: Final = 30.0
-"""Seconds after which a server deletes the streams that the meta group does not know."""
 _POOL: Final = 2
 """Routes that make a pool."""
 _SETTLED: Final = 5.0
@@ -203,7 +202,7 @@ class LogDigest:
             if self._only_history and fragment in _IDENTIFYING:
                 self._hit(data, begin, raw, self._file)
             # a panic has no time of its own, and that of the line before it can be hours old
-            if line.at is not None and (fact := read_fact(line.message, fragment)) is not None:
+            if line.at is not None and (fact := read_fact(line.message)) is not None:
                 self._service(line).history.add(fact, line.at)
 
     def _read_state(self, data: bytes) -> None:
@@ -486,7 +485,7 @@ def _has_cleaned_up(service: _Service) -> bool:
     return (
         service.started_at is not None
         and service.quorum_at is not None
-        and service.quorum_at - service.started_at < _CLEANS_UP
+        and service.quorum_at - service.started_at < timing.ORPHAN_SWEEP
     )
 
 

@@ -6,6 +6,7 @@ They are known by fragments of their text: the same line has another prefix in e
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from functools import cache, lru_cache
@@ -16,6 +17,7 @@ from msgspec import Struct
 from symphony_doctor.formats.logs.complaints import LEVEL_FRAGMENTS
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.log import FatalReason, LogEvent, LogKind
+from symphony_doctor.model.log_history import EntryKind
 
 
 class LineKind(StrEnum):
@@ -50,33 +52,52 @@ class Statement(Struct, frozen=True):
     peer: str = ""
 
 
+class Fact(Struct, frozen=True, gc=False):
+    """A ``HistoryEntry`` without its time."""
+
+    kind: EntryKind
+    about: str = ""
+    peer: str = ""
+    stream: int = 0
+    text: str = ""
+
+
 class Message(Struct, frozen=True):
     """A row of the table: how one message is recognised, and what it states.
 
     The row applies to lines with one of its ``fragments``. ``states`` is a kind, a function that reads the
     line, or a name for a complaint of the kind ``LogKind.OTHER``. A ``pattern`` must match as well. Its first group
-    becomes ``about``, or ``peer`` of a named complaint.
+    becomes ``about``, or ``peer`` of a named complaint. A row without ``states`` is only for the timeline.
     """
 
-    states: LineKind | LogKind | str | Callable[[str], Statement | None]
+    states: LineKind | LogKind | str | Callable[[str], Statement | None] | None
     fragments: tuple[str, ...]
     pattern: str = ""
     is_final: bool = False
     """a line with one of the fragments belongs to no later row"""
     on_routes: bool = False
     """it applies to lines about a route connection too"""
+    history: EntryKind | Callable[[str], Fact | None] | None = None
+    """its entry in the timeline: a kind, or a function that reads the line"""
 
     def read(self, message: str) -> Statement | None:
         """Return what a line with one of the fragments states, or ``None`` if it is not this message."""
         if callable(self.states):
             return self.states(message)
         found = re.search(self.pattern, message)
-        if found is None:
+        if found is None or self.states is None:
             return None
         value = found[1] if found.lastindex else ""
         if isinstance(self.states, LineKind | LogKind):
             return Statement(self.states, value)
         return Statement(LogKind.OTHER, self.states, value)
+
+    def read_fact(self, message: str) -> Fact | None:
+        """Return what a line with one of the fragments adds to the timeline."""
+        if callable(self.history):
+            return self.history(message)
+        found = re.search(self.pattern, message)
+        return Fact(self.history, found[1] if found.lastindex else "") if found and self.history else None
 
 
 REQUESTS: Final = "requests"
@@ -344,6 +365,61 @@ def _deadline(message: str) -> Statement | None:
     return None if any(each in message for each in _OTHER_DEADLINE) else Statement(LogKind.QUORUM)
 
 
+_META_LEADER: Final = lazy_pattern(r"new metadata leader: ([^\s/\"\\]{1,255})")
+_STREAM_LEADER: Final = lazy_pattern(r"new stream leader for '([^']{1,770})'")
+_ROUTE: Final = lazy_pattern(
+    r"([^\s\"=]{1,255}):\d{1,5} - rid:\d{1,18} - Route(?: connection created"
+    r"|r connection closed: (Client Closed|Read|Write|Stale|Slow)[^-]{0,60}(?:- Remote: ([^\s\"\\]{1,255}))?)"
+)
+_EXIT: Final = lazy_pattern(r"(?i:symphony)\S*: Main process exited, code=(\w+), status=(\d{1,3})(?:/(\w{1,20}))?")
+
+
+def _stream_leader(message: str) -> Fact | None:
+    found = _STREAM_LEADER.search(message)
+    name = found[1].replace("\\u003e", ">").encode(errors="replace") if found else b""
+    return Fact(EntryKind.STREAM_LEADER, stream=zlib.crc32(name)) if name else None
+
+
+def _meta_leader(message: str) -> Fact | None:
+    if found := _META_LEADER.search(message):
+        return Fact(EntryKind.META_LEADER, found[1])
+    if "new remote metadata leader" in message:
+        return Fact(EntryKind.META_LEADER, "?")
+    return Fact(EntryKind.META_LEADER) if "Self is new JetStream cluster metadata leader" in message else None
+
+
+def _route(message: str) -> Fact | None:
+    found = _ROUTE.search(message)
+    if found is None:
+        return None
+    kind = EntryKind.ROUTE_CLOSED if found[2] else EntryKind.ROUTE_OPENED
+    return Fact(kind, found[1].strip("[]"), found[3] or "")
+
+
+def _exited(message: str) -> Fact | None:
+    found = _EXIT.search(message)
+    if found is None or found[2] == "0":
+        return None
+    if found[1] == "exited":
+        return Fact(EntryKind.EXITED, text=f"exit status {found[2]}")
+    kind = {"TERM": EntryKind.STOPPED, "KILL": EntryKind.KILLED}.get(found[3])
+    return Fact(kind) if kind else Fact(EntryKind.EXITED, text=f"signal {found[3] or found[2]}")
+
+
+def _fatal_fact(message: str) -> Fact | None:
+    if (found := _fatal(message)) is None:
+        return None
+    return Fact(EntryKind.OUT_OF_MEMORY) if "OOM killer" in message else Fact(EntryKind.FATAL, text=found.about)
+
+
+def _full_disk(message: str) -> Fact | None:
+    return Fact(EntryKind.DISK_FULL) if _failed_store(message) == Statement(LogKind.STORE, FatalReason.DISK) else None
+
+
+def _reload_fact(message: str) -> Fact:
+    return Fact(EntryKind.RELOAD_REFUSED, text=_refused_reload(message).about)
+
+
 _STREAM: Final = r"'([^']{1,255} > [^']{1,510})'"
 
 MESSAGES: Final = (
@@ -359,19 +435,18 @@ MESSAGES: Final = (
     ),
     Message(_of_tls_client, ("TLS handshake error",), is_final=True),
     Message(_denied, ("Publish Violation", "Subscription Violation")),
-    Message(
-        _fatal,
-        ("FTL", "fatal", "panic: ", "nats-server: ", "Can't start JetStream", "Error listening on ",
-         "Unable to listen for ", "OOM killer", "oom-kill"),
-    ),
-    Message(LineKind.STARTED, ("Starting nats-server",)),
-    Message(LineKind.READY, ("Server is ready",)),
-    Message(LineKind.STOPPED, ("Initiating Shutdown", "Server Exiting")),
-    Message(LineKind.LEADERLESS, ("no metadata leader",)),
+    Message(_fatal, ("FTL", "fatal", "panic: ", "OOM killer"), history=_fatal_fact),
+    Message(_fatal, ("nats-server: ", "Can't start JetStream", "Error listening on ", "Unable to listen for ",
+                     "oom-kill")),
+    Message(LineKind.STARTED, ("Starting nats-server",), history=EntryKind.STARTED),
+    Message(LineKind.READY, ("Server is ready",), history=EntryKind.READY),
+    Message(LineKind.STOPPED, ("Initiating Shutdown",), history=EntryKind.STOPPED),
+    Message(LineKind.STOPPED, ("Server Exiting",)),
+    Message(LineKind.LEADERLESS, ("no metadata leader",), history=EntryKind.NO_META_LEADER),
     Message(LineKind.META_LEADER, ("new metadata leader", "cluster metadata leader")),
     Message(LineKind.NEW_META_GROUP, ("JetStream cluster bootstrapping",)),
     Message(LineKind.KNOWN_META_GROUP, ("JetStream cluster recovering state",)),
-    Message(LineKind.RELOADED, ("Reloaded server configuration",)),
+    Message(LineKind.RELOADED, ("Reloaded server configuration",), history=EntryKind.RELOADED),
     Message(LogKind.ORIGIN, ("websocket handshake error: origin not allowed",)),
     Message(LogKind.REQUESTS, ("queue limit reached",), r"JetStream API (?:info )?queue limit reached"),
     Message(_cluster_ready, ("Cluster ready", "Symphony ready")),
@@ -379,12 +454,13 @@ MESSAGES: Final = (
     Message(LineKind.NAMED, ("Name:   ",), r"(?:^|\s)Name: {3,}(\S{1,255})"),
     Message(LogKind.UNSUPPORTED, ("Detected unsupported stream",), f"Detected unsupported stream {_STREAM}"),
     Message(_failed_store, ("ermission denied", "ead-only file system", "nput/output error", "operation not permitted",
-                            "storage directory is not ", "no space left on device", "disk quota exceeded",
-                            " file handle")),
+                            "storage directory is not ", "disk quota exceeded", " file handle")),
+    Message(_failed_store, ("no space left on device",), history=_full_disk),
     Message(LogKind.FILES, ("too many open files",)),
-    Message(_refused_reload, ("Failed to reload server configuration",)),
-    Message(LogKind.STREAM_DELETED, ("Detected orphaned ",), f"orphaned (?:stream|durable consumer) {_STREAM}",
-            is_final=True),
+    Message(_refused_reload, ("Failed to reload server configuration",), history=_reload_fact),
+    Message(LogKind.STREAM_DELETED, ("Detected orphaned stream",), f"orphaned stream {_STREAM}",
+            history=EntryKind.STREAM_DELETED),
+    Message(LogKind.STREAM_DELETED, ("Detected orphaned ",), f"orphaned durable consumer {_STREAM}", is_final=True),
     Message(_unstored_jwt, (".jwt: ", "jwt store is full"), is_final=True),
     Message(_failed_bucket, ("ailed to create KV",)),
     Message(_no_jetstream, ("not enabled for account", "10039")),
@@ -395,6 +471,15 @@ MESSAGES: Final = (
          "not established contact with a meta leader", "Waiting for routing to be established"),
     ),
     Message(_deadline, ("context deadline exceeded",)),
+    Message(None, ("new stream leader for",), history=_stream_leader),
+    Message(None, ("metadata leader",), history=_meta_leader),
+    Message(None, ("Detected another leader",), " - S-R", history=EntryKind.DEPOSED),
+    Message(None, ("has NO quorum, stalled",), "JetStream cluster stream '", history=EntryKind.STALLED),
+    Message(None, ("Route connection created", "Router connection closed"), history=_route, on_routes=True),
+    Message(None, ("Main process exited",), history=_exited),
+    Message(None, ("Stopping ",), r"^Stopping (?i:symphony)(?!-doctor)", history=EntryKind.STOPPED),
+    Message(None, ("Killed process ",), r"ut of memory: Killed process \d+ \((?:symphony(?!-doc)|nats-server)",
+            history=EntryKind.KERNEL_KILL),
 )  # fmt: skip
 """All messages that are read. The first row that matches a line decides."""
 
@@ -404,9 +489,13 @@ _AS_BYTES: Final = ('"MESSAGE":[', '"MESSAGE" : [')
 
 def fragments_of(messages: Iterable[Message]) -> tuple[bytes, ...]:
     """Return the fewest fragments that find all lines of these messages, and all other warnings and errors."""
-    every = dict.fromkeys(
-        [*(fragment for each in messages for fragment in each.fragments), *_AS_BYTES, *LEVEL_FRAGMENTS]
-    )
+    stating = (fragment for each in messages if each.states for fragment in each.fragments)
+    return fewest_fragments([*stating, *_AS_BYTES, *LEVEL_FRAGMENTS])
+
+
+def fewest_fragments(fragments: Iterable[str]) -> tuple[bytes, ...]:
+    """Return the fragments that contain no other one."""
+    every = dict.fromkeys(fragments)
     return tuple(each.encode() for each in every if not any(other != each and other in each for other in every))
 
 
@@ -433,12 +522,16 @@ def is_quiet(message: str) -> bool:
     return "[DBG]" in start or "[TRC]" in start or ("level" in start and _QUIET_LEVEL.search(start) is not None)
 
 
+def is_of_route(message: str) -> bool:
+    """Tell whether a message is about a route connection."""
+    return " - rid:" in message and _RID.search(message) is not None
+
+
 def read_message(message: str) -> Statement | None:
     """Return what a message states, or ``None`` if no row knows it. Debug and trace lines do not count."""
     if is_quiet(message):
         return None
-    is_route = " - rid:" in message and _RID.search(message) is not None
-    for fragment, row in _rows(is_route=is_route):
+    for fragment, row in _rows(is_route=is_of_route(message)):
         if fragment in message and ((statement := row.read(message)) is not None or row.is_final):
             return statement
     return None
@@ -447,4 +540,5 @@ def read_message(message: str) -> Statement | None:
 @cache
 def _rows(*, is_route: bool) -> tuple[tuple[str, Message], ...]:
     """Return each fragment with its row: one flat loop is several times as fast as a loop for each row."""
-    return tuple((fragment, row) for row in MESSAGES if row.on_routes or not is_route for fragment in row.fragments)
+    rows = (row for row in MESSAGES if row.states and (row.on_routes or not is_route))
+    return tuple((fragment, row) for row in rows for fragment in row.fragments)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from symphony_doctor.formats.logs import messages
 from symphony_doctor.formats.logs.digest import MAX_TEXT, LogDigest
+from symphony_doctor.formats.logs.history import history_lines
 from symphony_doctor.formats.logs.lines import Clock
 from symphony_doctor.model.log import NEW_META_GROUP, Log, LogEvent, LogKind
 from symphony_doctor.model.overview import MomentKind
@@ -286,8 +287,10 @@ def test_a_new_message_needs_only_its_row(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_the_search_finds_every_fragment_of_the_table() -> None:
-    fragments = [fragment for row in messages.MESSAGES for fragment in row.fragments]
+    fragments = [fragment for row in messages.MESSAGES if row.states for fragment in row.fragments]
     assert [each for each in fragments if messages.finder(each.encode()) is None] == []
+    fragments = [fragment for row in messages.MESSAGES if row.history for fragment in row.fragments]
+    assert [each for each in fragments if not any(history_lines(each.encode()))] == []
 
 
 @pytest.mark.parametrize("error", ["no space left on device", "disk quota exceeded", "stale NFS file handle"])
