@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
-import time
 from typing import TYPE_CHECKING, Any
 
 import nats.errors
 
+from symphony_doctor.jetstream.errors import TEMPORARY
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.identity import MIRROR_API, MIRROR_DELIVERY
+from symphony_doctor.model import timing
+from symphony_doctor.polling import poll
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -31,10 +34,18 @@ _RECORDS = 5
 _RETRY = 0.1
 # A create that meets a leader change is never answered; the same create again is harmless.
 _ATTEMPT = 1.5
-# What a server answers while it has not yet seen its peers, a leader or the account's JWT; 10049 is 2.10 when two
-# streams of a new account are created at the same moment.
-_TRANSIENT = frozenset({10004, 10005, 10008, 10009, 10023, 10035, 10039, 10049, 10076})
+
 Config = dict[str, Any]
+
+_KEY_VALUE: Config = {
+    "max_msgs_per_subject": 1,
+    "max_bytes": -1,
+    "max_msg_size": -1,
+    "discard": "new",
+    "allow_rollup_hdrs": True,
+    "deny_delete": True,
+    "allow_direct": True,
+}
 
 
 def system_stream(bucket: str) -> str:
@@ -45,35 +56,21 @@ def system_stream(bucket: str) -> str:
 def bucket_config(stream: str, replicas: int) -> Config:
     """Describe a key-value bucket's stream as the client libraries do."""
     bucket = stream.removeprefix("KV_")
-    return {
+    return _KEY_VALUE | {
         "name": stream,
         "subjects": [f"$KV.{bucket}.>"],
         "storage": "file",
         "num_replicas": replicas,
-        "max_msgs_per_subject": 1,
-        "max_bytes": -1,
-        "max_msg_size": -1,
-        "duplicate_window": 120_000_000_000,
-        "discard": "new",
-        "allow_rollup_hdrs": True,
-        "deny_delete": True,
-        "allow_direct": True,
+        "duplicate_window": 120 * timing.NANOSECONDS,
     }
 
 
 def mirror_config(stream: str, account: str, replicas: int) -> Config:
     """Describe a user's memory-backed view of a Symphony bucket, across the account boundary."""
-    return {
+    return _KEY_VALUE | {
         "name": stream,
         "storage": "memory",
         "num_replicas": replicas,
-        "max_msgs_per_subject": 1,
-        "max_bytes": -1,
-        "max_msg_size": -1,
-        "discard": "new",
-        "allow_rollup_hdrs": True,
-        "deny_delete": True,
-        "allow_direct": True,
         "mirror_direct": True,
         "mirror": {
             "name": stream,
@@ -86,28 +83,22 @@ async def request(
     client: Client, subject: str, body: Config | None = None, *, within: float = 10.0, attempt: float = _ATTEMPT
 ) -> Config:
     """Ask the JetStream API, again while the answer is that of a cluster still waking up."""
-    deadline = time.monotonic() + within
-    last = "no response"
-    while (left := deadline - time.monotonic()) > 0:
+    last, data = "no response", json.dumps(body).encode() if body is not None else b""
+    async for _ in poll(within, _RETRY):
         try:
-            message = await client.request(
-                f"$JS.API.{subject}",
-                json.dumps(body).encode() if body is not None else b"",
-                timeout=min(left, attempt),
-            )
+            message = await client.request(f"$JS.API.{subject}", data, timeout=attempt)
         except nats.errors.NoRespondersError:
             last = "no responders"
         except nats.errors.TimeoutError:
-            pass  # the last attempt may have had no time, and an earlier error says more
+            pass  # an earlier error says more
         else:
             answer: Config = json.loads(message.data)
             error = answer.get("error")
             if error is None:
                 return answer
             last = f"{error.get('code')} / {error.get('err_code')} {error.get('description')}"
-            if error.get("err_code") not in _TRANSIENT:
+            if error.get("err_code") not in TEMPORARY:
                 break
-        await asyncio.sleep(_RETRY)
     raise LabError(f"{subject}: {last}")
 
 
@@ -136,14 +127,8 @@ async def put_records(client: Client, stream: str, count: int = _RECORDS) -> Non
 
 async def put(client: Client, subject: str, data: bytes, *, within: float = 5.0) -> None:
     """Publish with an acknowledgement from the stream."""
-    deadline = time.monotonic() + within
-    while True:
-        try:
-            message = await client.request(subject, data, timeout=2)
-        except (nats.errors.NoRespondersError, nats.errors.TimeoutError):
-            message = None
-        if message is not None and "error" not in json.loads(message.data):
-            return
-        if time.monotonic() > deadline:
-            raise LabError(f"{subject}: not stored")
-        await asyncio.sleep(_RETRY)
+    async for _ in poll(within, _RETRY):
+        with contextlib.suppress(nats.errors.NoRespondersError, nats.errors.TimeoutError):
+            if "error" not in json.loads((await client.request(subject, data, timeout=2)).data):
+                return
+    raise LabError(f"{subject}: not stored")

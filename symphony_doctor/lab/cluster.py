@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from itertools import count
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import nats.errors
 
@@ -23,7 +23,6 @@ from symphony_doctor.lab.state import (
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-    from contextlib import AbstractAsyncContextManager
     from pathlib import Path
 
     from symphony_doctor.lab.faults.common import MadeFault
@@ -87,34 +86,11 @@ class Lab(LabServers):
         return cls(root, load_state(root), load_keys(root))
 
     @classmethod
-    def running(
-        cls,
-        root: Path,
-        *,
-        nodes: int = 3,
-        user_accounts: int = 3,
-        server: Path | None = None,
-        mirror_replicas: int = 1,
-        tls: bool = False,
-        addresses: Sequence[NodeAddress] = (),
-    ) -> AbstractAsyncContextManager[Lab]:
-        """Give a lab that is stopped at the end of the block, whatever happens."""
-
-        @contextlib.asynccontextmanager
-        async def context() -> AsyncIterator[Lab]:
-            lab = await cls.create(
-                root,
-                nodes=nodes,
-                user_accounts=user_accounts,
-                server=server,
-                mirror_replicas=mirror_replicas,
-                tls=tls,
-                addresses=addresses,
-            )
-            async with lab:
-                yield lab
-
-        return context()
+    @contextlib.asynccontextmanager
+    async def running(cls, root: Path, **options: Any) -> AsyncIterator[Lab]:  # noqa: ANN401 - those of `create`
+        """Create a lab that is stopped at the end of the block, whatever happens."""
+        async with await cls.create(root, **options) as lab:
+            yield lab
 
     async def __aenter__(self) -> Self:
         return self

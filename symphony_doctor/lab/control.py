@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import json
 import logging
@@ -15,6 +14,7 @@ import nats.errors
 
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.ports import HOST
+from symphony_doctor.polling import poll
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.http_client import get
 from symphony_doctor.sources.tls_context import client_context
@@ -128,21 +128,22 @@ async def http_status(port: int, path: str, host: str = HOST) -> int | None:
 
 
 async def until(
-    condition: Callable[[], Awaitable[str | None]], *, within: float, poll: float = _POLL, stuck: float = math.inf
+    condition: Callable[[], Awaitable[str | None]], *, within: float, every: float = _POLL, stuck: float = math.inf
 ) -> None:
     """Wait until the condition has nothing left to complain about; its last words are in the error.
 
     It is given up after ``within`` seconds, or where it has the same complaint for ``stuck`` seconds.
     """
-    began = since = time.monotonic()
-    last = None
-    while (complaint := await condition()) is not None:
-        now = time.monotonic()
+    last, since = None, 0.0
+    attempts = poll(within, every)
+    async for attempt in attempts:
+        if (complaint := await condition()) is None:
+            return
         if complaint != last:
-            last, since = complaint, now
-        if now - began > within or now - since > stuck:
-            raise LabError(f"not within {now - began:.0f} s: {complaint}")
-        await asyncio.sleep(poll)
+            last, since = complaint, attempt.waited
+        if attempt.waited - since > stuck:
+            break
+    raise LabError(f"not within {attempts.waited:.0f} s: {last}")
 
 
 async def _ignore(_: Exception) -> None:

@@ -1,4 +1,4 @@
-"""Helper programs of a lab, each started and stopped on its own."""
+"""Helper programs of a lab, which run only on request."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import nats.errors
 
-from symphony_doctor.lab import control, processes, startup
+from symphony_doctor.lab import control, startup
 from symphony_doctor.lab.service import SUBJECT
 
 if TYPE_CHECKING:
@@ -29,11 +29,3 @@ async def start_service(lab: LabServers) -> None:
 
     async with lab.client("symphony") as client:
         await control.until(complaint, within=_ANSWERS_WITHIN)
-
-
-async def stop_ui(lab: LabServers) -> None:
-    """Stop what answers on the UI ports, of all nodes."""
-    mine = startup.uis(lab.state)
-    await processes.stop(mine)
-    lab.state.helpers = [helper for helper in lab.state.helpers if helper not in mine]
-    lab.save()

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from symphony_doctor.lab.state import STATE_FILE, NodeState, load_state
+from symphony_doctor.polling import poll
 
 if TYPE_CHECKING:
     from asyncio import StreamReader, StreamWriter
@@ -147,7 +148,7 @@ async def serve(root: Path, *names: str) -> None:
     processes = Processes()
     seen = (-1, -1, -1)
     nodes: list[NodeState] = []
-    while True:
+    async for _ in poll(every=_WATCH):
         try:
             status = (root / STATE_FILE).stat()
         except FileNotFoundError:
@@ -162,7 +163,6 @@ async def serve(root: Path, *names: str) -> None:
             for node in nodes:
                 endpoint = endpoints.setdefault(node.address.name, Endpoint(node))
                 await endpoint.follow(node)
-        await asyncio.sleep(_WATCH)
 
 
 def main() -> None:

@@ -45,29 +45,37 @@ class Identity(Struct, frozen=True):
 
 def create_identity() -> Identity:
     """Make all of it anew, as the wizard does."""
-    operator_seed, operator_signing = create_seed(Kind.OPERATOR), create_seed(Kind.OPERATOR)
-    system_seed, symphony_seed = create_seed(Kind.ACCOUNT), create_seed(Kind.ACCOUNT)
-    symphony_signing = create_seed(Kind.ACCOUNT)
-    operator = jwt_make.operator_claims(
-        public_of_seed(operator_seed),
-        "symphony",
-        system_account=public_of_seed(system_seed),
-        signing_keys=[public_of_seed(operator_signing)],
-    )
-    made = Identity(
-        operator_seed=operator_seed,
-        operator_signing_seed=operator_signing,
-        operator_jwt=jwt_make.encode(operator, operator_seed, issued_at=int(time.time())),
-        system=AccountKeys(_SYSTEM, system_seed, ""),
-        symphony=AccountKeys(_SYMPHONY, symphony_seed, ""),
-        symphony_signing_seed=symphony_signing,
+    unsigned = Identity(
+        operator_seed=create_seed(Kind.OPERATOR),
+        operator_signing_seed=create_seed(Kind.OPERATOR),
+        operator_jwt="",
+        system=AccountKeys(_SYSTEM, create_seed(Kind.ACCOUNT), ""),
+        symphony=AccountKeys(_SYMPHONY, create_seed(Kind.ACCOUNT), ""),
+        symphony_signing_seed=create_seed(Kind.ACCOUNT),
         storage_salt=secrets.token_hex(16),
     )
+    return sign_all(unsigned)
+
+
+def sign_all(identity: Identity) -> Identity:
+    """Return an identity with new JWTs for its seeds."""
     return replace(
-        made,
-        system=replace(made.system, jwt=sign_system(made)),
-        symphony=replace(made.symphony, jwt=sign_symphony(made)),
+        identity,
+        operator_jwt=sign_operator(identity),
+        system=replace(identity.system, jwt=sign_system(identity)),
+        symphony=replace(identity.symphony, jwt=sign_symphony(identity)),
     )
+
+
+def sign_operator(identity: Identity) -> str:
+    """Sign the JWT of the operator."""
+    claims = jwt_make.operator_claims(
+        public_of_seed(identity.operator_seed),
+        "symphony",
+        system_account=identity.system.key,
+        signing_keys=[public_of_seed(identity.operator_signing_seed)],
+    )
+    return jwt_make.encode(claims, identity.operator_seed, issued_at=int(time.time()))
 
 
 def sign_system(identity: Identity) -> str:

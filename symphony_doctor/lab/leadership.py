@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING
 
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.errors import LabError
+from symphony_doctor.model import timing
 
 if TYPE_CHECKING:
     from symphony_doctor.lab.servers import LabServers
-
-_WITHIN = 30.0
 
 
 async def move_meta_leader(lab: LabServers, name: str) -> None:
@@ -28,7 +27,7 @@ async def move_meta_leader(lab: LabServers, name: str) -> None:
         return f"the meta leader is {leaders}"
 
     async with lab.system_client() as system:
-        await control.until(complaint, within=_WITHIN, poll=0.1)
+        await control.until(complaint, within=timing.ELECTION, every=0.1)
 
 
 async def move_leaders(lab: LabServers, name: str) -> None:
@@ -58,4 +57,4 @@ async def _move_streams(lab: LabServers, name: str, key: str, account: str) -> N
             return  # asked again until it leads
 
     async with lab.system_client() as system, lab.client(account) as client:
-        await control.until(complaint, within=_WITHIN, poll=0.2)
+        await control.until(complaint, within=timing.ELECTION, every=0.2)

@@ -27,11 +27,6 @@ class LabNode(Struct, frozen=True):
         """Where NATS clients connect."""
         return f"nats://{self.host}:{self.client_port}"
 
-    @property
-    def ui_url(self) -> str:
-        """Where browsers and load balancers connect."""
-        return f"http://{self.host}:{self.ui_port}"
-
     @classmethod
     def of(cls, root: Path, state: NodeState) -> Self:
         """Look at a node of the lab in ``root``."""

@@ -6,12 +6,9 @@ import os
 import random
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from symphony_doctor.lab.errors import LabError
-
-if TYPE_CHECKING:
-    from types import TracebackType
 
 HOST = "127.0.0.1"
 RANGE_VARIABLE = "SYMPHONY_DOCTOR_LAB_PORTS"
@@ -49,12 +46,7 @@ class Reservation:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.release()
 
 

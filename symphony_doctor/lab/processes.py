@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import ctypes
 import os
 import signal
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from symphony_doctor.polling import poll
 from symphony_doctor.sources.child_environment import child_environment
 
 if TYPE_CHECKING:
@@ -124,10 +124,10 @@ async def stop(processes: Sequence[Process], grace: float = 5.0) -> None:
         process.send(signal.SIGTERM)
         # A stopped process would never see the request.
         process.send(signal.SIGCONT)
-    deadline = time.monotonic() + grace
     # No event tells when a process that is not our child is gone.
-    while any(process.alive for process in processes) and time.monotonic() < deadline:  # noqa: ASYNC110
-        await asyncio.sleep(_POLL)
+    async for _ in poll(grace, _POLL):
+        if not any(process.alive for process in processes):
+            return
     kill(processes)
 
 

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from symphony_doctor.polling import poll
+
 if TYPE_CHECKING:
     from asyncio import StreamReader, StreamWriter
 
@@ -33,16 +35,11 @@ class Relay(Struct, frozen=True):
 
     async def serve(self) -> None:
         """Relay for ever."""
-        async with await self._listen() as server:
-            await server.serve_forever()
-
-    async def _listen(self) -> asyncio.Server:
-        while True:
-            try:
-                return await asyncio.start_server(self._accept, *self.listen, limit=_LINE_LIMIT)
-            except OSError:
-                # The node still has the port: it is about to be restarted elsewhere.
-                await asyncio.sleep(_POLL)
+        async for _ in poll(every=_POLL):
+            # The node may still have the port: it is about to be restarted elsewhere.
+            with contextlib.suppress(OSError):
+                async with await asyncio.start_server(self._accept, *self.listen, limit=_LINE_LIMIT) as server:
+                    await server.serve_forever()
 
     async def _accept(self, reader: StreamReader, writer: StreamWriter) -> None:
         with contextlib.suppress(OSError, TimeoutError, ValueError):

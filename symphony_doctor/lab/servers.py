@@ -49,11 +49,6 @@ class LabServers:
         return self.credentials_of("system")
 
     @property
-    def symphony_credentials(self) -> Path:
-        """A user of the Symphony account."""
-        return self.credentials_of("symphony")
-
-    @property
     def authority(self) -> Path | None:
         """The certificate that signs all others, of a lab with TLS: what `--tlsca` wants."""
         return self.root / certificates.FOLDER / certificates.AUTHORITY if self.state.tls else None

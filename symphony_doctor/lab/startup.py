@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
-import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 from symphony_doctor.lab import control, http, layout, processes
 from symphony_doctor.lab.errors import LabError, PortClashError
+from symphony_doctor.polling import poll
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -69,13 +68,12 @@ def _program(module: str) -> str:
 
 async def greets(root: Path, lab: LabState, node: NodeState) -> None:
     """Wait until a server speaks on its client port, and its UI port answers; a server that ended says why."""
-    name = node.address.name
-    deadline = time.monotonic() + _GREETING_WITHIN
-    while (silent := await _silent_port(lab, node)) is not None:
+    silent = None
+    async for _ in poll(_GREETING_WITHIN, _POLL):
+        if (silent := await _silent_port(lab, node)) is None:
+            return
         check(root, node)
-        if time.monotonic() > deadline:
-            raise LabError(f"{name}: the {silent} port does not respond within {_GREETING_WITHIN:g} s")
-        await asyncio.sleep(_POLL)
+    raise LabError(f"{node.address.name}: the {silent} port does not respond within {_GREETING_WITHIN:g} s")
 
 
 async def _silent_port(lab: LabState, node: NodeState) -> str | None:

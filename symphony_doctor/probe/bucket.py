@@ -16,8 +16,10 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.formats.position import NOT_JSON
+from symphony_doctor.jetstream.errors import Code
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import BUCKET_PREFIX, NOT_TRIED, ProbeBucket, ProbeStep, is_probe_stream
+from symphony_doctor.polling import poll
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError, timed
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.monitoring import Time
@@ -31,10 +33,12 @@ _REPLIES: Final = "symphony-doctor.replies"
 _ABANDONED_AFTER: Final = 600.0
 """Seconds after which a bucket is a leftover, if its probe cannot be asked."""
 
-_UNAVAILABLE, _NOT_FOUND = 10008, 10059
-_ACCOUNT_LIMITS: Final = frozenset({10002, 10027, 10039, 10065, 10120, 10122})
-"""Errors that the account causes: resources, streams, no JetStream, overlapping subjects, no tier, size of a stream."""
-_NO_SPACE: Final = frozenset({10028, 10047})
+_ACCOUNT_LIMITS: Final = frozenset(
+    {Code.ACCOUNT_RESOURCES, Code.TOO_MANY_STREAMS, Code.MAX_BYTES_EXCEEDED}
+    | {Code.DISABLED_FOR_ACCOUNT, Code.NO_TIER, Code.SUBJECTS_OVERLAP}
+)
+"""Errors that the account causes."""
+_NO_SPACE: Final = frozenset({Code.NO_MEMORY, Code.NO_STORAGE})
 """Errors for memory and storage. They are the same for the limit of a server and that of an account."""
 _RETRY_PAUSE: Final = 0.2
 
@@ -128,20 +132,18 @@ class Bucket:
             # a user who cannot remove the bucket must not create it
             client.require(f"{_API}STREAM.CREATE.{self._stream}", f"{_API}STREAM.DELETE.{self._stream}")
             config = await self._configure(client)
-            deadline = Deadline.after(client.seconds)
             is_shared = await self._sweep(client)
-            while True:
+            async for attempt in poll(client.seconds, _RETRY_PAUSE):
                 # an interrupt must not hide whether the request created the bucket
                 self._creation = asyncio.create_task(self._create(client, config))
                 await asyncio.shield(self._creation)
                 failure = self.result.create.failure
-                if failure is None or failure.reason is not Reason.ACCOUNT_LIMIT or not deadline.remaining:
+                if failure is None or failure.reason is not Reason.ACCOUNT_LIMIT or attempt.is_over:
                     return
                 # another probe may hold the last stream that the account allows, or have released it just now
                 was_shared, is_shared = is_shared, await self._sweep(client)
                 if not (was_shared or is_shared):
                     return
-                await asyncio.sleep(_RETRY_PAUSE)
         except StepError as error:
             self.result = replace(self.result, create=error.step)
 
@@ -218,7 +220,7 @@ class Bucket:
         try:
             await self._call(client, f"{_API}STREAM.DELETE.{stream}", is_patient=True)
         except _RefusedError as error:
-            if error.code != _NOT_FOUND:
+            if error.code != Code.NO_STREAM:
                 raise
 
     async def _sweep(self, client: Client) -> bool:
@@ -250,7 +252,7 @@ class Bucket:
         try:
             info = await self._call(client, f"{_API}STREAM.INFO.{stream}")
         except StepError as error:
-            return NOT_TRIED if isinstance(error, _RefusedError) and error.code == _NOT_FOUND else error.step
+            return NOT_TRIED if isinstance(error, _RefusedError) and error.code == Code.NO_STREAM else error.step
         age = info.ts.timestamp() - info.created.timestamp() if info.ts and info.created else 0.0
         is_abandoned = (can_ask and _REPLIES in info.config.metadata) or age > _ABANDONED_AFTER
         if info.config.description != DESCRIPTION or not is_abandoned:
@@ -262,7 +264,7 @@ class Bucket:
 
         def is_final(reply: Message) -> bool:
             error = _decode(reply).error
-            return error is None or error.err_code not in {0, _UNAVAILABLE} or (self._is_ending and not is_patient)
+            return error is None or error.err_code not in {0, Code.UNAVAILABLE} or (self._is_ending and not is_patient)
 
         response = _decode(await client.request(subject, body, is_final))
         if response.error is not None:

@@ -16,8 +16,8 @@ from msgspec import Struct
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import ProbeStep
+from symphony_doctor.polling import poll
 from symphony_doctor.sources.channel import Channel
-from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
 from symphony_doctor.sources.nats.own_users import USER_INFO
@@ -107,18 +107,21 @@ class Client:
     ) -> Message:
         """Repeat a request until a reply ``is_final``. At the timeout, return the last reply if there was one."""
         self.require(subject)
-        deadline, pause = Deadline.after(self.seconds), _PAUSE
+        pause = _PAUSE
         last: Message | None = None
         with self._inbox() as (inbox, replies):
-            while deadline.remaining:
+            async for attempt in poll(self.seconds):
+                # the reply to a request at the deadline would be missed, and with it a bucket that was created
+                if attempt.is_over:
+                    break
                 await self._publish(subject, body, inbox)
-                reply = await self._next(replies, min(_RESEND, deadline.remaining))
-                if reply is not None:
-                    if is_final(reply):
-                        return reply
-                    last = reply
-                    await asyncio.sleep(min(pause, deadline.remaining))
-                    pause *= 2
+                reply = await self._next(replies, min(_RESEND, self.seconds - attempt.waited))
+                if reply is None:
+                    attempt.every = 0
+                elif is_final(reply):
+                    return reply
+                else:
+                    last, attempt.every, pause = reply, pause, 2 * pause
         if last is None:
             raise StepError(self._timeout("without a response"), is_fault=True)
         return last
@@ -128,16 +131,16 @@ class Client:
 
         The first one can be lost while the subscription is still on its way through the routes.
         """
-        deadline, pause = Deadline.after(self.seconds), _PAUSE
+        pause = _PAUSE
         sent: dict[bytes, float] = {}
         with receiver._inbox() as (inbox, messages):
             if not self.can_publish(inbox):
                 raise StepError(Missing.of(Reason.NOT_ALLOWED, f"{inbox.partition('.')[0]}.>"), is_fault=False)
-            while deadline.remaining:
+            async for attempt in poll(self.seconds, every=0):
                 body = secrets.token_hex(8).encode()
                 sent[body] = time.perf_counter()
                 await self._publish(inbox, body)
-                message = await receiver._next(messages, min(pause, deadline.remaining))
+                message = await receiver._next(messages, min(pause, self.seconds - attempt.waited))
                 if message is not None and message.data in sent:
                     return time.perf_counter() - sent[message.data]
                 pause *= 2

@@ -86,7 +86,7 @@ async def _make(lab: HostLab, fault: str) -> MadeFault:
         await lab.stop_node("node2", kill=True)
         lab.network.cut_off("node2")
         await sample_data.wait_settled(lab, ("node1", "node3"))
-        return MadeFault(fault, "", ("node2",))
+        return MadeFault("", ("node2",), fault=fault)
     if fault == "too-few-files":
         with _as_service_user():
             return await lab.break_(fault)
@@ -98,7 +98,7 @@ async def _make(lab: HostLab, fault: str) -> MadeFault:
         lab.block(one, f"to {lab.network.address(other)} dport 6222")
     await lab.start_node("node2")
     await wait_until_cut(lab, "node1", "node2")
-    return MadeFault(fault, "", ("node2", "node1"))
+    return MadeFault("", ("node2", "node1"), fault=fault)
 
 
 @contextlib.contextmanager

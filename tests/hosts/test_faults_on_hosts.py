@@ -35,7 +35,7 @@ def test_no_fault(recorder: Recorder, tmp_path: Path) -> None:
     with lab_of_hosts(tmp_path, monitoring=True) as lab:
         asyncio.run(start_service(lab))
         for view in product(ACCESS, (ANY, SSH)):
-            done = diagnose(lab, MadeFault("none", ""), *view)
+            done = diagnose(lab, MadeFault("", fault="none"), *view)
             assert (done.status, roots(done)) == (0, []), (view, done.out)
             recorder.keep(bundle_name(*view))
     recorder.save("healthy/hosts", size=3)

@@ -16,7 +16,7 @@ def test_a_complaint_that_stays_the_same_is_given_up() -> None:
         return "2 of 3 servers have it"
 
     with pytest.raises(LabError, match="2 of 3 servers have it"):
-        asyncio.run(asyncio.wait_for(control.until(complaint, within=1000, poll=0, stuck=0.01), 60))
+        asyncio.run(asyncio.wait_for(control.until(complaint, within=1000, every=0, stuck=0.01), 60))
 
 
 def test_what_gets_on_is_waited_for() -> None:
@@ -26,6 +26,6 @@ def test_what_gets_on_is_waited_for() -> None:
         number = next(numbers)
         return f"{number} of 300 are there" if number < 300 else None
 
-    asyncio.run(control.until(complaint, within=1000, poll=0, stuck=60))
+    asyncio.run(control.until(complaint, within=1000, every=0, stuck=60))
 
     assert next(numbers) == 301

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.sources.channel import Channel
 from symphony_doctor.sources.nats.credentials import Credentials
+from tests.support import virtual_time
 
 
 class _Server:
@@ -82,3 +83,25 @@ _WORDS = st.sampled_from([b"MSG ", b"HMSG ", b"INBOX ", b"1 ", b"-1 ", b"12 ", b
 def test_any_bytes_are_a_reply_or_a_lost_connection(parts: list[bytes]) -> None:
     reply = reply_to(b"".join(parts))
     assert isinstance(reply, Message) or "the connection was lost" in str(reply)
+
+
+@pytest.mark.parametrize(("is_answered", "expected"), [(False, 3), (True, 7)])
+def test_a_request_is_repeated_but_not_at_the_deadline(*, is_answered: bool, expected: int) -> None:
+    sent = []
+
+    class Busy(_Server):
+        async def write(self, data: bytes) -> None:
+            sent.append(data)
+            if is_answered:
+                self._pending.put_nowait(b"MSG " + data.split()[2] + b" 1 4\r\nbusy\r\n")
+
+    async def request() -> bool:
+        client = Client(cast("Channel", Busy(b"")), Credentials(), 5)
+        try:
+            return await client.request("subject", is_final=lambda _: False) == Message(b"busy")
+        except StepError:
+            return False
+        finally:
+            await client.close()
+
+    assert (virtual_time.run(request()), len(sent)) == (is_answered, expected)

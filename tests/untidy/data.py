@@ -12,6 +12,7 @@ from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import MIRROR_API, MIRROR_DELIVERY, AccountKeys
+from tests.support.scoped_keys import scoped_key
 
 Name = tuple[str, str]
 """The account's name and the stream's."""
@@ -121,7 +122,7 @@ async def add_accounts(lab: Lab) -> None:
         for name, limits in ACCOUNTS.items():
             seed, user, scoped = create_seed(Kind.ACCOUNT), create_seed(Kind.USER), create_seed(Kind.ACCOUNT)
             key, is_scoped = public_of_seed(seed), name == "tiered"
-            scope = jwt_make.scoped_key(public_of_seed(scoped), "app", publish=[">"], subscribe=[">"])
+            scope = scoped_key(public_of_seed(scoped), "app", publish=[">"], subscribe=[">"])
             claims = jwt_make.account_claims(key, name, jetstream=limits, signing_keys=[scope] if is_scoped else [])
             jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=now)
             await control.push_account(system, jwt, expect=len(lab.nodes))

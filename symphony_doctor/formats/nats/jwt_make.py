@@ -97,12 +97,6 @@ def account_claims(
     return _set(exp=expires_at, name=name, nbf=not_before, sub=public) | {"nats": _typed("account", nats)}
 
 
-def scoped_key(public: str, role: str, *, publish: Iterable[str], subscribe: Iterable[str]) -> dict[str, Any]:
-    """Give the entry of a signing key that dictates what the users it signs may do."""
-    template = {"pub": _set(allow=list(publish)), "sub": _set(allow=list(subscribe)), **_USER_LIMITS}
-    return {"kind": "user_scope", "key": public, "role": role, "template": template, "description": ""}
-
-
 def user_claims(
     public: str,
     name: str,

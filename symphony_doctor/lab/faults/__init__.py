@@ -6,89 +6,101 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from symphony_doctor.lab.faults import accounts as accounts
-from symphony_doctor.lab.faults import configuration as configuration
-from symphony_doctor.lab.faults import identity as identity
-from symphony_doctor.lab.faults import nodes as nodes
-from symphony_doctor.lab.faults import routes as routes
-from symphony_doctor.lab.faults import servers as servers
-from symphony_doctor.lab.faults import storage as storage
-from symphony_doctor.lab.faults import streams as streams
-from symphony_doctor.lab.faults import tls as tls
+from symphony_doctor.lab.errors import LabError
+from symphony_doctor.lab.faults import accounts, configuration, identity, nodes, routes, servers, storage, streams, tls
+from symphony_doctor.lab.faults.common import MadeFault, names
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from symphony_doctor.lab.faults.common import MadeFault
+    from symphony_doctor.lab.servers import LabServers
 
 
 class Fault(Struct, frozen=True):
     """A fault that can be made."""
 
-    name: str
-    make: Callable[..., Awaitable[MadeFault]]
+    cause: Callable[..., Awaitable[MadeFault]]
+    """takes the lab, the name of the node to break, and options"""
+    least: int = 1
+    """the nodes that it needs"""
+    usual: int | None = 1
+    """the index of the node to break if none is named; with ``None``, the name is then empty"""
+
+    @property
+    def name(self) -> str:
+        """Return its name on the command line."""
+        return self.cause.__name__.replace("_", "-")
 
     @property
     def description(self) -> str:
         """Say in one line what it does."""
-        return (self.make.__doc__ or "").partition("\n")[0]
+        return (self.cause.__doc__ or "").partition("\n")[0]
+
+    async def make(self, lab: LabServers, node: str | None = None, **options: str) -> MadeFault:
+        """Break a lab. Raises ``LabError`` if it is too small, or has no such node."""
+        everyone = names(lab)
+        if len(everyone) < self.least:
+            raise LabError(f"this fault needs a lab of {self.least} nodes or more, not {len(everyone)}")
+        usual = "" if self.usual is None else everyone[self.usual % len(everyone)]
+        return replace(await self.cause(lab, lab.node(node).name if node else usual, **options), fault=self.name)
 
 
 _ALL = (
-    Fault("wizard-per-node", identity.wizard_per_node),
-    Fault("config-drift", identity.config_drift),
-    Fault("cluster-name", routes.cluster_name),
-    Fault("missing-route", routes.missing_route),
-    Fault("dead-node", routes.dead_node),
-    Fault("route-partition", routes.route_partition),
-    Fault("missing-jwt", accounts.missing_jwt),
-    Fault("truncated-jwt", accounts.truncated_jwt),
-    Fault("foreign-jwt", accounts.foreign_jwt),
-    Fault("empty-jwt", accounts.empty_jwt),
-    Fault("r1-bucket", streams.r1_bucket),
-    Fault("missing-stream-directory", streams.missing_stream_directory),
-    Fault("absent-replica", streams.absent_replica),
-    Fault("account-without-jetstream", accounts.account_without_jetstream),
-    Fault("stale-jwt", accounts.stale_jwt),
-    Fault("unknown-route", routes.unknown_route),
-    Fault("route-password", routes.route_password),
-    Fault("foreign-cluster", routes.foreign_cluster),
-    Fault("duplicate-server-name", routes.duplicate_server_name),
-    Fault("hung-node", routes.hung_node),
-    Fault("quorum-lost", routes.quorum_lost),
-    Fault("operator-differs", identity.operator_differs),
-    Fault("system-account-differs", identity.system_account_differs),
-    Fault("preload-differs", identity.preload_differs),
-    Fault("wizard-showing", identity.wizard_showing),
-    Fault("system-bucket-missing", streams.system_bucket_missing),
-    Fault("jetstream-disabled", streams.jetstream_disabled),
-    Fault("ghost-peer", streams.ghost_peer),
-    Fault("removed-node-runs", streams.removed_node_runs),
-    Fault("replica-not-replaced", streams.replica_not_replaced),
-    Fault("route-tls-one-side", tls.route_tls_one_side),
-    Fault("certificate-host", tls.certificate_host),
-    Fault("certificate-expired", tls.certificate_expired),
-    Fault("certificate-expiring", tls.certificate_expiring),
-    Fault("slow-consumers", servers.slow_consumers),
-    Fault("too-few-files", servers.too_few_files),
-    Fault("jetstream-limits", configuration.jetstream_limits),
-    Fault("limit-not-set", configuration.limit_not_set),
-    Fault("resolver-memory", configuration.resolver_memory),
-    Fault("resolver-interval", configuration.resolver_interval),
-    Fault("port-clash", configuration.port_clash),
-    Fault("orphan-data", storage.orphan_data),
-    Fault("reloaded", nodes.reloaded),
-    Fault("bucket-nearly-full", storage.bucket_nearly_full),
-    Fault("reserved-memory", storage.reserved_memory),
-    Fault("config-split", storage.config_split),
-    Fault("store-shared", storage.store_shared),
-    Fault("replica-diverged", storage.replica_diverged),
-    Fault("stalled-mirror", storage.stalled_mirror),
-    Fault("extra-replicas", storage.extra_replicas),
-    Fault("ui-degraded", nodes.ui_degraded),
-    Fault("cluster-info", nodes.cluster_info),
-    Fault("advertise-copied", configuration.advertise_copied),
-    Fault("config-pitfall", configuration.config_pitfall),
+    Fault(identity.wizard_per_node, least=2, usual=None),
+    Fault(identity.config_drift, least=2),
+    Fault(routes.cluster_name, least=2),
+    Fault(routes.missing_route, least=3),
+    Fault(routes.dead_node, least=2),
+    Fault(routes.route_partition, least=3),
+    Fault(accounts.missing_jwt, least=2),
+    Fault(accounts.truncated_jwt),
+    Fault(accounts.foreign_jwt),
+    Fault(accounts.empty_jwt),
+    Fault(streams.r1_bucket, least=3),
+    Fault(streams.missing_stream_directory, least=3),
+    Fault(streams.absent_replica, least=3),
+    Fault(accounts.account_without_jetstream),
+    Fault(accounts.stale_jwt, least=2),
+    Fault(routes.unknown_route, least=2),
+    Fault(routes.route_password, least=3),
+    Fault(routes.foreign_cluster, least=2),
+    Fault(routes.duplicate_server_name, least=2),
+    Fault(routes.hung_node),
+    Fault(routes.quorum_lost, least=2, usual=0),
+    Fault(identity.operator_differs, least=2),
+    Fault(identity.system_account_differs, least=2),
+    Fault(identity.preload_differs, least=2),
+    Fault(identity.wizard_showing, least=2),
+    Fault(streams.system_bucket_missing),
+    Fault(streams.jetstream_disabled, least=2),
+    Fault(streams.ghost_peer, least=3, usual=-1),
+    Fault(streams.removed_node_runs, least=3),
+    Fault(streams.replica_not_replaced, least=4, usual=-1),
+    Fault(tls.route_tls_one_side, least=3),
+    Fault(tls.certificate_host, least=2),
+    Fault(tls.certificate_expired, least=3),
+    Fault(tls.certificate_expiring),
+    Fault(servers.slow_consumers),
+    Fault(servers.too_few_files, least=3),
+    Fault(configuration.jetstream_limits, least=2),
+    Fault(configuration.limit_not_set),
+    Fault(configuration.resolver_memory, least=2),
+    Fault(configuration.resolver_interval),
+    Fault(configuration.port_clash, least=2),
+    Fault(storage.orphan_data),
+    Fault(nodes.reloaded),
+    Fault(storage.bucket_nearly_full),
+    Fault(storage.reserved_memory),
+    Fault(storage.config_split, least=3),
+    Fault(storage.store_shared, least=3),
+    Fault(storage.replica_diverged, least=3),
+    Fault(storage.stalled_mirror),
+    Fault(storage.extra_replicas),
+    Fault(nodes.ui_degraded),
+    Fault(nodes.cluster_info),
+    Fault(configuration.advertise_copied, least=2),
+    Fault(configuration.config_pitfall),
 )
 FAULTS: Mapping[str, Fault] = MappingProxyType({fault.name: fault for fault in _ALL})

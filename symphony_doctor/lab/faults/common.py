@@ -22,25 +22,18 @@ if TYPE_CHECKING:
 class MadeFault(Struct, frozen=True):
     """The outcome of breaking something: what a diagnosis should find."""
 
-    fault: str
     text: str
     nodes: tuple[str, ...] = ()
     account: str | None = None
     stream: str | None = None
     key: str | None = None
+    fault: str = ""
+    """its name, which ``Fault.make`` adds"""
 
 
 def names(lab: LabServers) -> tuple[str, ...]:
     """All nodes' names, in order."""
     return tuple(state.address.name for state in lab.state.nodes)
-
-
-def victim(lab: LabServers, node: str | None, *, least: int = 1) -> str:
-    """Choose the node to break: the named one, or the second; `least` is the size the fault needs."""
-    everyone = names(lab)
-    if len(everyone) < least:
-        raise LabError(f"this fault needs a lab of {least} nodes or more, not {len(everyone)}")
-    return lab.node(node).name if node else everyone[min(1, len(everyone) - 1)]
 
 
 def others(lab: LabServers, *excluded: str) -> tuple[str, ...]:

@@ -13,61 +13,52 @@ if TYPE_CHECKING:
     from symphony_doctor.lab.servers import LabServers
 
 
-async def jetstream_limits(lab: LabServers, node: str | None = None, *, limit: str = "512MB") -> MadeFault:
+async def jetstream_limits(lab: LabServers, name: str, *, limit: str = "512MB") -> MadeFault:
     """Change JetStream's disk limit on one node."""
-    name = common.victim(lab, node, least=2)
     await common.reconfigure(lab, name, "  max_file: 1GB\n", f"  max_file: {limit}\n")
-    return MadeFault("jetstream-limits", f"max_file is {limit} on {name}", nodes=(name,), key="jetstream.max_file")
+    return MadeFault(f"max_file is {limit} on {name}", nodes=(name,), key="jetstream.max_file")
 
 
-async def config_pitfall(lab: LabServers, node: str | None = None) -> MadeFault:
+async def config_pitfall(lab: LabServers, name: str) -> MadeFault:
     """Set an interval without quotes in one node's nats.config."""
-    name = common.victim(lab, node)
     await common.reconfigure(lab, name, f"server_name: {name}\n", f"server_name: {name}\nping_interval: 2m\n")
-    return MadeFault("config-pitfall", f"ping_interval is 2m without quotes on {name}", (name,), key="ping_interval")
+    return MadeFault(f"ping_interval is 2m without quotes on {name}", (name,), key="ping_interval")
 
 
-async def advertise_copied(lab: LabServers, node: str | None = None) -> MadeFault:
+async def advertise_copied(lab: LabServers, name: str) -> MadeFault:
     """Make one node advertise the client address of another, as with a copied nats.config."""
-    name = common.victim(lab, node, least=2)
     first = lab.node(common.others(lab, name)[0])
     address = first.client_url.removeprefix("nats://")
     await common.reconfigure(
         lab, name, f"server_name: {name}\n", f'server_name: {name}\nclient_advertise: "{address}"\n'
     )
-    return MadeFault("advertise-copied", f"{name} advertises {address}", nodes=(name,), key="client_advertise")
+    return MadeFault(f"{name} advertises {address}", nodes=(name,), key="client_advertise")
 
 
-async def limit_not_set(lab: LabServers, node: str | None = None) -> MadeFault:
+async def limit_not_set(lab: LabServers, name: str) -> MadeFault:
     """Remove JetStream's memory limit on one node."""
-    name = common.victim(lab, node)
     await common.reconfigure(lab, name, "  max_mem: 256MB\n", "")
-    return MadeFault("limit-not-set", f"max_mem is not set on {name}", nodes=(name,), key="jetstream.max_mem")
+    return MadeFault(f"max_mem is not set on {name}", nodes=(name,), key="jetstream.max_mem")
 
 
-async def resolver_memory(lab: LabServers, node: str | None = None) -> MadeFault:
+async def resolver_memory(lab: LabServers, name: str) -> MadeFault:
     """Give one node a memory resolver, which has only the preloaded accounts."""
-    name = common.victim(lab, node, least=2)
     text = (lab.node(name).directory / layout.NATS_CONFIG).read_text()
     block = text[text.index("resolver {") : text.index("resolver_preload")]
     common.edit_nats_config(lab, name, block, "resolver: MEMORY\n\n")
     await lab.restart_node(name)
     await sample_data.wait_settled(lab, common.names(lab))
-    return MadeFault("resolver-memory", f"{name} has a memory resolver", nodes=(name,), key="resolver")
+    return MadeFault(f"{name} has a memory resolver", nodes=(name,), key="resolver")
 
 
-async def resolver_interval(lab: LabServers, node: str | None = None, *, interval: str = "10m") -> MadeFault:
+async def resolver_interval(lab: LabServers, name: str, *, interval: str = "10m") -> MadeFault:
     """Set a long resolver interval on one node."""
-    name = common.victim(lab, node)
     await common.reconfigure(lab, name, f'"{layout.RESOLVER_INTERVAL}"', f'"{interval}"')
-    return MadeFault(
-        "resolver-interval", f"the interval on {name} is {interval}", nodes=(name,), key="resolver.interval"
-    )
+    return MadeFault(f"the interval on {name} is {interval}", nodes=(name,), key="resolver.interval")
 
 
-async def port_clash(lab: LabServers, node: str | None = None, *, peer: str | None = None) -> MadeFault:
+async def port_clash(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Give two nodes on one host the same client port."""
-    name = common.victim(lab, node, least=2)
     far = common.another(lab, name, peer)
     own, taken = lab.node(name).client_port, lab.node(far).client_port
     await lab.stop_node(name)
@@ -82,6 +73,4 @@ async def port_clash(lab: LabServers, node: str | None = None, *, peer: str | No
     if lab.node(name).pid is not None:
         raise LabError(f"{name} runs although {far} uses its port")
     await common.settle_without(lab, name)
-    return MadeFault(
-        "port-clash", f"{name} uses the client port of {far}", nodes=tuple(sorted((name, far))), key=str(taken)
-    )
+    return MadeFault(f"{name} uses the client port of {far}", nodes=tuple(sorted((name, far))), key=str(taken))

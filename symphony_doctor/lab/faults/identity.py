@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import json
 import shutil
-import time
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import jwt as jwts
-from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import Kind, create_seed
 from symphony_doctor.lab import layout, sample_data
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
-from symphony_doctor.lab.identity import create_identity, credentials, sign_symphony, sign_system
+from symphony_doctor.lab.identity import create_identity, credentials, sign_all, sign_symphony
 
 if TYPE_CHECKING:
     from symphony_doctor.lab.identity import Identity
@@ -24,10 +22,9 @@ if TYPE_CHECKING:
 _DAY = 86400
 
 
-async def wizard_per_node(lab: LabServers, node: str | None = None) -> MadeFault:
+async def wizard_per_node(lab: LabServers, node: str) -> MadeFault:
     """Set up all nodes except the first, or one node, with the setup wizard."""
-    common.victim(lab, node, least=2)
-    chosen = (lab.node(node).name,) if node else common.names(lab)[1:]
+    chosen = (node,) if node else common.names(lab)[1:]
     # The page has the primary restarted too, once its cluster block is there.
     restarted = chosen if node else common.names(lab)
     await common.stop_all(lab, restarted)
@@ -40,21 +37,17 @@ async def wizard_per_node(lab: LabServers, node: str | None = None) -> MadeFault
         await sample_data.wait_settled(lab, rest)
     else:
         await sample_data.wait_leaderless(lab, rest[0])
-    return MadeFault("wizard-per-node", f"the setup wizard ran on {', '.join(chosen)}", nodes=chosen)
+    return MadeFault(f"the setup wizard ran on {', '.join(chosen)}", nodes=chosen)
 
 
-async def config_drift(
-    lab: LabServers, node: str | None = None, *, key: str = "oidc.issuer", value: str | None = None
-) -> MadeFault:
+async def config_drift(lab: LabServers, name: str, *, key: str = "oidc.issuer", value: str | None = None) -> MadeFault:
     """Change one key of symphony.config on one node."""
-    name = common.victim(lab, node, least=2)
     common.edit_symphony_config(lab, name, key, value)
-    return MadeFault("config-drift", f"{key} of symphony.config differs on {name}", nodes=(name,), key=key)
+    return MadeFault(f"{key} of symphony.config differs on {name}", nodes=(name,), key=key)
 
 
-async def wizard_showing(lab: LabServers, node: str | None = None) -> MadeFault:
+async def wizard_showing(lab: LabServers, name: str) -> MadeFault:
     """Reset one node, so that it shows the setup wizard."""
-    name = common.victim(lab, node, least=2)
     await lab.stop_node(name)
     _forget(lab, name)
     directory = lab.node(name).directory
@@ -65,54 +58,31 @@ async def wizard_showing(lab: LabServers, node: str | None = None) -> MadeFault:
     lab.node_state(name).in_setup = True
     lab.save()
     await common.settle_without(lab, name)
-    return MadeFault("wizard-showing", f"{name} still shows the setup wizard", nodes=(name,))
+    return MadeFault(f"{name} still shows the setup wizard", nodes=(name,))
 
 
-async def operator_differs(lab: LabServers, node: str | None = None) -> MadeFault:
+async def operator_differs(lab: LabServers, name: str) -> MadeFault:
     """Give one node a different operator with the same accounts."""
-    name = common.victim(lab, node, least=2)
-    fresh, own = create_identity(), lab.keys.identity
-    changed = replace(
-        fresh,
-        operator_jwt=_operator_jwt(fresh, own.system.key),
-        symphony_signing_seed=own.symphony_signing_seed,
-        storage_salt=own.storage_salt,
-    )
-    changed = replace(changed, system=own.system, symphony=own.symphony)
-    changed = replace(
-        changed,
-        system=replace(own.system, jwt=sign_system(changed)),
-        symphony=replace(own.symphony, jwt=sign_symphony(changed)),
-    )
+    seed, signing_seed = create_seed(Kind.OPERATOR), create_seed(Kind.OPERATOR)
+    changed = sign_all(replace(lab.keys.identity, operator_seed=seed, operator_signing_seed=signing_seed))
     await _restart_as(lab, name, changed)
-    return MadeFault("operator-differs", f"{name} trusts a different operator", nodes=(name,))
+    return MadeFault(f"{name} trusts a different operator", nodes=(name,))
 
 
-async def system_account_differs(lab: LabServers, node: str | None = None) -> MadeFault:
+async def system_account_differs(lab: LabServers, name: str) -> MadeFault:
     """Give one node a different system account."""
-    name = common.victim(lab, node, least=2)
     own = lab.keys.identity
-    changed = replace(own, system=replace(own.system, seed=create_seed(Kind.ACCOUNT)))
-    changed = replace(changed, system=replace(changed.system, jwt=sign_system(changed)))
-    changed = replace(changed, operator_jwt=_operator_jwt(changed, changed.system.key))
-    await _restart_as(lab, name, changed)
-    return MadeFault(
-        "system-account-differs", f"{name} has a different system account", nodes=(name,), account=own.system.key
-    )
+    changed = sign_all(replace(own, system=replace(own.system, seed=create_seed(Kind.ACCOUNT))))
+    await _restart_as(lab, name, replace(changed, symphony=own.symphony))
+    return MadeFault(f"{name} has a different system account", nodes=(name,), account=own.system.key)
 
 
-async def preload_differs(lab: LabServers, node: str | None = None) -> MadeFault:
+async def preload_differs(lab: LabServers, name: str) -> MadeFault:
     """Put an older JWT of the Symphony account into one node's resolver_preload."""
-    name = common.victim(lab, node, least=2)
     own = lab.keys.identity
     older = sign_symphony(own, issued_at=(jwts.decode(own.symphony.jwt).issued_at or 0) - _DAY)
     await common.reconfigure(lab, name, f"{own.symphony.key}: {own.symphony.jwt}", f"{own.symphony.key}: {older}")
-    return MadeFault(
-        "preload-differs",
-        f"{name} preloads an older JWT of the Symphony account",
-        nodes=(name,),
-        account=own.symphony.key,
-    )
+    return MadeFault(f"{name} preloads an older JWT of the Symphony account", nodes=(name,), account=own.symphony.key)
 
 
 def _forget(lab: LabServers, name: str) -> None:
@@ -133,13 +103,3 @@ async def _restart_as(lab: LabServers, name: str, identity: Identity) -> None:
     _give_identity(lab, name, identity)
     await lab.start_node(name)
     await common.settle_without(lab, name)
-
-
-def _operator_jwt(identity: Identity, system_account: str) -> str:
-    claims = jwt_make.operator_claims(
-        public_of_seed(identity.operator_seed),
-        "symphony",
-        system_account=system_account,
-        signing_keys=[public_of_seed(identity.operator_signing_seed)],
-    )
-    return jwt_make.encode(claims, identity.operator_seed, issued_at=int(time.time()))

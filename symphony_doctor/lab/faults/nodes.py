@@ -16,9 +16,8 @@ if TYPE_CHECKING:
 _WITHIN = 10.0
 
 
-async def ui_degraded(lab: LabServers, node: str | None = None) -> MadeFault:
+async def ui_degraded(lab: LabServers, name: str) -> MadeFault:
     """Make one instance report that its messaging is not healthy."""
-    name = common.victim(lab, node)
     lab.node_state(name).degraded = True
     lab.save()
 
@@ -27,26 +26,23 @@ async def ui_degraded(lab: LabServers, node: str | None = None) -> MadeFault:
         return None if status == 503 else f"{name} answers {status}"  # noqa: PLR2004 - HTTP's own number
 
     await control.until(complaint, within=_WITHIN)
-    return MadeFault("ui-degraded", f"{name} is degraded", nodes=(name,))
+    return MadeFault(f"{name} is degraded", nodes=(name,))
 
 
-async def cluster_info(lab: LabServers, node: str | None = None) -> MadeFault:
+async def cluster_info(lab: LabServers, _node: str) -> MadeFault:
     """Make the cluster information service return a wrong number of replicas."""
-    common.victim(lab, node)
     lab.state.reported_replicas = lab.replicas % 5 + 2
     lab.save()
     await helpers.start_service(lab)
     return MadeFault(
-        "cluster-info",
         f"cluster.info returns {lab.state.reported_replicas} replicas",
         nodes=common.names(lab),
         key="cirata.services.cluster.info",
     )
 
 
-async def reloaded(lab: LabServers, node: str | None = None) -> MadeFault:
+async def reloaded(lab: LabServers, name: str) -> MadeFault:
     """Reload one server's configuration with SIGHUP."""
-    name = common.victim(lab, node)
     process = lab.node_state(name).process
 
     async def complaint() -> str | None:
@@ -58,4 +54,4 @@ async def reloaded(lab: LabServers, node: str | None = None) -> MadeFault:
         raise LabError(f"{name} is not running")
     async with lab.system_client() as system:
         await control.until(complaint, within=_WITHIN)
-    return MadeFault("reloaded", f"{name} was reloaded", nodes=(name,))
+    return MadeFault(f"{name} was reloaded", nodes=(name,))

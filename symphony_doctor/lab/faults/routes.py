@@ -19,39 +19,33 @@ if TYPE_CHECKING:
 _BEHIND_RELAY = "127.0.0.2"
 
 
-async def cluster_name(lab: LabServers, node: str | None = None, *, value: str = "symphony-cluster-2") -> MadeFault:
+async def cluster_name(lab: LabServers, name: str, *, value: str = "symphony-cluster-2") -> MadeFault:
     """Change cluster.name on one node."""
-    name = common.victim(lab, node, least=2)
     common.edit_nats_config(lab, name, f"name: {layout.CLUSTER_NAME}\n", f"name: {value}\n")
     await lab.restart_node(name)
     await common.settle_without(lab, name)
-    return MadeFault("cluster-name", f"cluster.name is {value} on {name}", nodes=(name,), key="cluster.name")
+    return MadeFault(f"cluster.name is {value} on {name}", nodes=(name,), key="cluster.name")
 
 
-async def missing_route(lab: LabServers, node: str | None = None, *, peer: str | None = None) -> MadeFault:
+async def missing_route(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Remove a configured route between two nodes; they still connect through the others."""
-    name = common.victim(lab, node, least=3)
     far = common.another(lab, name, peer or common.others(lab, name)[-1])
     listed = [address for address in common.addresses(lab) if address.name != name]
     kept = [address for address in listed if address.name != far]
     await common.reconfigure(lab, name, layout.routes(listed), layout.routes(kept))
-    return MadeFault("missing-route", f"{name} has no route to {far}", nodes=(name, far), key="cluster.routes")
+    return MadeFault(f"{name} has no route to {far}", nodes=(name, far), key="cluster.routes")
 
 
-async def unknown_route(lab: LabServers, node: str | None = None) -> MadeFault:
+async def unknown_route(lab: LabServers, name: str) -> MadeFault:
     """Add a route to an address that is not a node."""
-    name = common.victim(lab, node, least=2)
     with Reservation(1) as free:
         address = f"{HOST}:{free.ports[0]}"
     await common.reconfigure(lab, name, "  routes: [\n", f"  routes: [\n    nats-route://{address},\n")
-    return MadeFault(
-        "unknown-route", f"{name} has a route to {address}, which is not a node", nodes=(name,), key=address
-    )
+    return MadeFault(f"{name} has a route to {address}, which is not a node", nodes=(name,), key=address)
 
 
-async def route_password(lab: LabServers, node: str | None = None) -> MadeFault:
+async def route_password(lab: LabServers, name: str) -> MadeFault:
     """Set a password for routes that differs on one node."""
-    name = common.victim(lab, node, least=3)
     for each in common.names(lab):
         secret = "autumn-2" if each == name else "spring"
         path = lab.node(each).directory / layout.NATS_CONFIG
@@ -61,14 +55,11 @@ async def route_password(lab: LabServers, node: str | None = None) -> MadeFault:
     await common.stop_all(lab, common.names(lab))
     await common.start_all(lab, common.names(lab))
     await common.settle_without(lab, name)
-    return MadeFault(
-        "route-password", f"{name} has a different password for routes", nodes=(name,), key="cluster.authorization"
-    )
+    return MadeFault(f"{name} has a different password for routes", nodes=(name,), key="cluster.authorization")
 
 
-async def foreign_cluster(lab: LabServers, node: str | None = None, *, host: str = HOST) -> MadeFault:
+async def foreign_cluster(lab: LabServers, name: str, *, host: str = HOST) -> MadeFault:
     """Add a route to another cluster, so that both clusters connect."""
-    name = common.victim(lab, node, least=2)
     if lab.state.tls:
         raise LabError("this fault needs a lab without TLS, because the other cluster has no certificates")
     names = ("other1", "other2")
@@ -102,56 +93,50 @@ async def foreign_cluster(lab: LabServers, node: str | None = None, *, host: str
 
     async with lab.system_client(name) as system:
         await control.until(complaint, within=30)
-    return MadeFault("foreign-cluster", f"{name} has a route to another cluster", nodes=(name,), key=address)
+    return MadeFault(f"{name} has a route to another cluster", nodes=(name,), key=address)
 
 
-async def duplicate_server_name(lab: LabServers, node: str | None = None, *, peer: str | None = None) -> MadeFault:
+async def duplicate_server_name(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Give two nodes the same server_name."""
-    name = common.victim(lab, node, least=2)
     far = common.another(lab, name, peer)
     common.edit_nats_config(lab, name, f"server_name: {name}\n", f"server_name: {far}\n")
     await lab.restart_node(name)
-    return MadeFault("duplicate-server-name", f"server_name is {far} on {name}", nodes=(name, far), key="server_name")
+    return MadeFault(f"server_name is {far} on {name}", nodes=(name, far), key="server_name")
 
 
-async def dead_node(lab: LabServers, node: str | None = None) -> MadeFault:
+async def dead_node(lab: LabServers, name: str) -> MadeFault:
     """Kill one node."""
-    name = common.victim(lab, node, least=2)
     await lab.stop_node(name, kill=True)
     await common.settle_without(lab, name)
-    return MadeFault("dead-node", f"{name} was killed", nodes=(name,))
+    return MadeFault(f"{name} was killed", nodes=(name,))
 
 
-async def hung_node(lab: LabServers, node: str | None = None) -> MadeFault:
+async def hung_node(lab: LabServers, name: str) -> MadeFault:
     """Suspend one node's process, so that it accepts connections but does not respond."""
-    name = common.victim(lab, node)
     process = lab.node_state(name).process
     if process is None or not process.send(signal.SIGSTOP):
         raise LabError(f"{name} is not running")
     await common.settle_without(lab, name)
-    return MadeFault("hung-node", f"{name} hangs", nodes=(name,))
+    return MadeFault(f"{name} hangs", nodes=(name,))
 
 
-async def quorum_lost(lab: LabServers, node: str | None = None) -> MadeFault:
+async def quorum_lost(lab: LabServers, survivor: str) -> MadeFault:
     """Kill a majority of the nodes, but not the given one."""
     everyone = common.names(lab)
-    survivor = lab.node(node).name if node else everyone[0]
-    common.victim(lab, survivor, least=2)
     majority = len(everyone) // 2 + 1
     killed = common.others(lab, survivor)[majority - 2 :]
     for name in killed:
         await lab.stop_node(name, kill=True)
     await sample_data.wait_leaderless(lab, survivor)
-    return MadeFault("quorum-lost", f"{', '.join(killed)} were killed", nodes=killed)
+    return MadeFault(f"{', '.join(killed)} were killed", nodes=killed)
 
 
-async def route_partition(lab: LabServers, node: str | None = None, *, peer: str | None = None) -> MadeFault:
+async def route_partition(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Cut the connection between two nodes, but not to the others.
 
     Both servers listen for routes on another loopback address at the same port; in their old place
     stands a relay that lets all nodes through but the one cut off.
     """
-    name = common.victim(lab, node, least=3)
     if lab.state.tls:
         raise LabError("this fault needs a lab without TLS")
     ends = (name, common.another(lab, name, peer))
@@ -174,7 +159,7 @@ async def route_partition(lab: LabServers, node: str | None = None, *, peer: str
         await lab.restart_node(end)
         await sample_data.wait_current(lab, middle)
     await wait_until_cut(lab, *ends)
-    return MadeFault("route-partition", f"{ends[0]} and {ends[1]} cannot connect to each other", nodes=ends)
+    return MadeFault(f"{ends[0]} and {ends[1]} cannot connect to each other", nodes=ends)
 
 
 async def wait_until_cut(lab: LabServers, one: str, two: str) -> None:

@@ -24,13 +24,12 @@ _MOST_BATCHES = 12
 """192 MB: a server gives up on a client for which it holds max_pending, 64 MB; sockets hold a few more."""
 
 
-async def slow_consumers(lab: LabServers, node: str | None = None, *, count: str = "3") -> MadeFault:
+async def slow_consumers(lab: LabServers, name: str, *, count: str = "3") -> MadeFault:
     """Send messages to clients that do not read, until one node disconnects them."""
-    name = common.victim(lab, node)
     async with lab.system_client(name) as system:
         for number in range(1, int(count) + 1):
             await _flood(lab, name, system, number)
-    return MadeFault("slow-consumers", f"{count} clients of {name} were too slow", nodes=(name,))
+    return MadeFault(f"{count} clients of {name} were too slow", nodes=(name,))
 
 
 async def _flood(lab: LabServers, name: str, system: Client, wanted: int) -> None:
@@ -54,12 +53,12 @@ async def _counted(system: Client, name: str) -> int:
     return int(answers.get(name, {}).get("slow_consumers", 0))
 
 
-async def too_few_files(lab: LabServers, node: str | None = None, *, consumer: str = "") -> MadeFault:
+async def too_few_files(lab: LabServers, name: str, *, consumer: str = "") -> MadeFault:
     """Limit the open files of a server, so that one of its replicas is disabled.
 
     It is an election of a bucket, or of a durable consumer of it.
     """
-    name, owner = common.victim(lab, node, least=3), common.user(lab, None)
+    owner = common.user(lab, None)
     process = lab.node_state(name).process
     if process is None or not hasattr(resource, "prlimit"):
         raise LabError(f"cannot change the limit of open files of {name}")
@@ -82,7 +81,7 @@ async def too_few_files(lab: LabServers, node: str | None = None, *, consumer: s
             return f"{name} reports {health}"
 
         try:
-            await control.until(complaint, within=_WITHIN, poll=1.0)
+            await control.until(complaint, within=_WITHIN, every=1.0)
         finally:
             resource.prlimit(process.pid, resource.RLIMIT_NOFILE, limits)
-    return MadeFault("too-few-files", f"{name} had too few open files", nodes=(name,), stream=bucket)
+    return MadeFault(f"{name} had too few open files", nodes=(name,), stream=bucket)

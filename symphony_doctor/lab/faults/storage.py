@@ -37,19 +37,18 @@ _LASTS = 5.0
 """Seconds in which servers synchronise a replica, if they do."""
 
 
-async def orphan_data(lab: LabServers, node: str | None = None) -> MadeFault:
+async def orphan_data(lab: LabServers, name: str) -> MadeFault:
     """Leave data of a deleted account on one node."""
-    name, owner = common.victim(lab, node), common.user(lab, None)
+    owner = common.user(lab, None)
     gone = create_user_account(lab.keys.identity, "gone")
     store = _store(lab, name)
     bucket = f"KV_{buckets.EXTENSION_BUCKETS[0]}"
     shutil.copytree(store / owner.key / "streams" / bucket, store / gone.key / "streams" / bucket)
-    return MadeFault("orphan-data", f"{name} has data of a deleted account", nodes=(name,), account=gone.key)
+    return MadeFault(f"{name} has data of a deleted account", nodes=(name,), account=gone.key)
 
 
-async def bucket_nearly_full(lab: LabServers, node: str | None = None) -> MadeFault:
+async def bucket_nearly_full(lab: LabServers, _node: str) -> MadeFault:
     """Fill a small bucket nearly to its limit."""
-    common.victim(lab, node)
     owner = common.user(lab, None)
     async with lab.client(owner.name) as client:
         config = buckets.bucket_config(_SMALL_BUCKET, lab.replicas) | {"max_bytes": _SMALL}
@@ -60,7 +59,6 @@ async def bucket_nearly_full(lab: LabServers, node: str | None = None) -> MadeFa
         answer = await buckets.request(client, f"STREAM.INFO.{_SMALL_BUCKET}")
     leader = common.leader_of(lab, answer)
     return MadeFault(
-        "bucket-nearly-full",
         f"{_SMALL_BUCKET} contains {answer['state']['bytes']} of {_SMALL} bytes",
         nodes=(leader,),
         account=owner.key,
@@ -68,23 +66,20 @@ async def bucket_nearly_full(lab: LabServers, node: str | None = None) -> MadeFa
     )
 
 
-async def config_split(lab: LabServers, node: str | None = None) -> MadeFault:
+async def config_split(lab: LabServers, name: str) -> MadeFault:
     """Change a stream's configuration on the disk of one node."""
-    name, owner = common.victim(lab, node, least=3), common.user(lab, None)
+    owner = common.user(lab, None)
     bucket = f"KV_{buckets.EXTENSION_BUCKETS[0]}"
     path = _store(lab, name) / owner.key / "streams" / bucket / "meta.inf"
     if not path.is_file():
         raise LabError(f"{path}: not there")
     document = json.loads(path.read_bytes())
     layout.write_private(path, json.dumps(document | {"max_msgs_per_subject": 5}))
-    return MadeFault(
-        "config-split", f"meta.inf of {bucket} differs on {name}", nodes=(name,), account=owner.key, stream=bucket
-    )
+    return MadeFault(f"meta.inf of {bucket} differs on {name}", nodes=(name,), account=owner.key, stream=bucket)
 
 
-async def stalled_mirror(lab: LabServers, node: str | None = None) -> MadeFault:
+async def stalled_mirror(lab: LabServers, _node: str) -> MadeFault:
     """Create a mirror of a bucket that does not exist."""
-    common.victim(lab, node)
     owner = common.user(lab, None)
     async with lab.client(owner.name) as client:
         config = {"name": _VIEW, "storage": "memory", "num_replicas": 1, "mirror": {"name": "KV_ext_absent"}}
@@ -99,11 +94,10 @@ async def stalled_mirror(lab: LabServers, node: str | None = None) -> MadeFault:
             age = time.monotonic() - created
             return None if age > _MIRROR_OLD else f"the mirror is {age:.0f} s old"
 
-        await control.until(complaint, within=2 * _MIRROR_OLD, poll=1.0)
+        await control.until(complaint, within=2 * _MIRROR_OLD, every=1.0)
         answer = await buckets.request(client, f"STREAM.INFO.{_VIEW}")
     leader = common.leader_of(lab, answer)
     return MadeFault(
-        "stalled-mirror",
         f"{_VIEW} of {owner.name} mirrors a bucket that does not exist",
         nodes=(leader,),
         account=owner.key,
@@ -111,16 +105,14 @@ async def stalled_mirror(lab: LabServers, node: str | None = None) -> MadeFault:
     )
 
 
-async def extra_replicas(lab: LabServers, node: str | None = None) -> MadeFault:
+async def extra_replicas(lab: LabServers, _node: str) -> MadeFault:
     """Create a bucket with more replicas than the cluster needs."""
-    common.victim(lab, node)
     everyone, owner = common.names(lab), common.user(lab, None)
     if lab.replicas >= len(everyone):
         raise LabError(f"this fault needs a lab of 2 or 4 nodes, not {len(everyone)}")
     async with lab.client(owner.name) as client:
         await buckets.create_buckets(client, [_WIDE_BUCKET], len(everyone))
     return MadeFault(
-        "extra-replicas",
         f"{_WIDE_BUCKET} of {owner.name} has {len(everyone)} replicas",
         nodes=everyone,
         account=owner.key,
@@ -128,9 +120,8 @@ async def extra_replicas(lab: LabServers, node: str | None = None) -> MadeFault:
     )
 
 
-async def reserved_memory(lab: LabServers, node: str | None = None) -> MadeFault:
+async def reserved_memory(lab: LabServers, _node: str) -> MadeFault:
     """Reserve most of one node's memory limit for one stream."""
-    common.victim(lab, node)
     owner = common.user(lab, None)
     async with lab.client(owner.name) as client:
         config = {"name": _LARGE, "storage": "memory", "num_replicas": 1, "max_bytes": _RESERVED}
@@ -138,20 +129,16 @@ async def reserved_memory(lab: LabServers, node: str | None = None) -> MadeFault
         answer = await buckets.request(client, f"STREAM.INFO.{_LARGE}")
     holder = common.leader_of(lab, answer)
     return MadeFault(
-        "reserved-memory",
-        f"{_LARGE} reserves most of max_mem on {holder}",
-        nodes=(holder,),
-        account=owner.key,
-        stream=_LARGE,
+        f"{_LARGE} reserves most of max_mem on {holder}", nodes=(holder,), account=owner.key, stream=_LARGE
     )
 
 
-async def replica_diverged(lab: LabServers, node: str | None = None, *, meta: str = "restored") -> MadeFault:
+async def replica_diverged(lab: LabServers, name: str, *, meta: str = "restored") -> MadeFault:
     """Restore a bucket from an older backup on all nodes except one, so that its messages differ.
 
     With ``meta`` as ``kept`` the state of the meta group is not restored: the node follows its leader.
     """
-    name, owner = common.victim(lab, node, least=3), common.user(lab, None)
+    owner = common.user(lab, None)
     bucket = f"KV_{buckets.EXTENSION_BUCKETS[0]}"
     await common.stop_all(lab, common.names(lab))
     for each in common.names(lab):
@@ -162,7 +149,7 @@ async def replica_diverged(lab: LabServers, node: str | None = None, *, meta: st
             await _restore_others(lab, name, owner, bucket, meta)
             if await _differs(lab, name, owner.key, bucket):
                 text = f"{bucket} has messages on {name} that the other nodes never had"
-                return MadeFault("replica-diverged", text, nodes=(name,), account=owner.key, stream=bucket)
+                return MadeFault(text, nodes=(name,), account=owner.key, stream=bucket)
             if attempt < _TRIES:
                 tell_attempt(attempt, f"the servers have synchronised {bucket}")
                 await common.stop_all(lab, common.names(lab))
@@ -210,15 +197,12 @@ def _restore(lab: LabServers, name: str, *kept: str) -> None:
     restored.rename(storage)
 
 
-async def store_shared(lab: LabServers, node: str | None = None) -> MadeFault:
+async def store_shared(lab: LabServers, name: str) -> MadeFault:
     """Give two nodes the same store directory, as with a copied nats.config."""
-    name = common.victim(lab, node, least=3)
     other = common.others(lab, name)[0]
     path = lab.node(other).directory / layout.STORAGE
-    common.edit_nats_config(lab, name, f'store_dir: "{layout.STORAGE}"', f'store_dir: "{path}"')
-    await lab.restart_node(name)
-    await sample_data.wait_healthy(lab)
-    return MadeFault("store-shared", f"{name} uses the store of {other}", nodes=tuple(sorted((other, name))))
+    await common.reconfigure(lab, name, f'store_dir: "{layout.STORAGE}"', f'store_dir: "{path}"')
+    return MadeFault(f"{name} uses the store of {other}", nodes=tuple(sorted((other, name))))
 
 
 async def _differs(lab: LabServers, name: str, account: str, bucket: str) -> bool:
@@ -239,10 +223,10 @@ async def _differs(lab: LabServers, name: str, account: str, bucket: str) -> boo
 
     async with lab.system_client() as system:
         try:
-            await control.until(complaint, within=60.0, poll=0.5)
+            await control.until(complaint, within=60.0, every=0.5)
             await asyncio.sleep(_LASTS)
             # elections of other streams make a server unhealthy for a moment
-            await control.until(complaint, within=30.0, poll=0.5)
+            await control.until(complaint, within=30.0, every=0.5)
         except LabError:
             return False
         return True

@@ -15,6 +15,7 @@ from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.identity import user_name
+from symphony_doctor.model import timing
 
 if TYPE_CHECKING:
     from symphony_doctor.lab.identity import AccountKeys
@@ -25,12 +26,11 @@ _NEW_BUCKET = "KV_ext_reports"
 _REFUSED_WITHIN = 40.0
 _TRIES = 3
 # jetstream_cluster.go, processStreamAssignmentResults: five seconds, and some for the clocks.
-_ASSIGNMENT_YOUNG = 5.5
+_ASSIGNMENT_YOUNG = timing.NEW_STREAM + 0.5
 
 
-async def r1_bucket(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def r1_bucket(lab: LabServers, _node: str, *, account: str | None = None) -> MadeFault:
     """Create an extension bucket with one replica, as on a single node."""
-    common.victim(lab, node, least=3)
     owner = common.user(lab, account)
     async with lab.client(owner.name) as client:
         await buckets.create_buckets(client, [_OLD_BUCKET], 1)
@@ -38,7 +38,6 @@ async def r1_bucket(lab: LabServers, node: str | None = None, *, account: str | 
         seen = await control.streams(system, expect=len(common.names(lab)))
     holders = tuple(name for name in sorted(seen) if _OLD_BUCKET in seen[name].get(owner.key, {}))
     return MadeFault(
-        "r1-bucket",
         f"{_OLD_BUCKET} of {owner.name} has one replica, on {', '.join(holders)}",
         nodes=holders,
         account=owner.key,
@@ -47,10 +46,9 @@ async def r1_bucket(lab: LabServers, node: str | None = None, *, account: str | 
 
 
 async def missing_stream_directory(
-    lab: LabServers, node: str | None = None, *, account: str | None = None, stream: str | None = None
+    lab: LabServers, name: str, *, account: str | None = None, stream: str | None = None
 ) -> MadeFault:
     """Delete a stream's directory on one node while its server runs."""
-    name = common.victim(lab, node, least=3)
     key = lab.keys.identity.symphony.key if account == "symphony" else common.user(lab, account).key
     bucket = stream or f"KV_{buckets.EXTENSION_BUCKETS[0]}"
     directory = lab.node(name).directory / layout.STORAGE / "jetstream" / key / "streams" / bucket
@@ -58,13 +56,7 @@ async def missing_stream_directory(
         raise LabError(f"{directory}: not there")
     await _until_old(lab, key, bucket)
     shutil.rmtree(directory)
-    return MadeFault(
-        "missing-stream-directory",
-        f"the directory of {bucket} was removed on {name}",
-        nodes=(name,),
-        account=key,
-        stream=bucket,
-    )
+    return MadeFault(f"the directory of {bucket} was removed on {name}", nodes=(name,), account=key, stream=bucket)
 
 
 async def _until_old(lab: LabServers, key: str, bucket: str) -> None:
@@ -78,12 +70,11 @@ async def _until_old(lab: LabServers, key: str, bucket: str) -> None:
         return f"{bucket} has just been created" if young else None
 
     async with lab.system_client() as system:
-        await control.until(complaint, within=3 * _ASSIGNMENT_YOUNG, poll=0.5)
+        await control.until(complaint, within=3 * _ASSIGNMENT_YOUNG, every=0.5)
 
 
-async def absent_replica(lab: LabServers, node: str | None = None) -> MadeFault:
+async def absent_replica(lab: LabServers, name: str) -> MadeFault:
     """Create a stream whose replica on one node never starts, because its account is unknown there."""
-    name = common.victim(lab, node, least=3)
     for attempt in range(1, _TRIES + 1):
         owner = await _create_unseen_by(lab, name)
         await _make_known(lab, owner)
@@ -102,7 +93,6 @@ async def absent_replica(lab: LabServers, node: str | None = None) -> MadeFault:
         await buckets.put_records(client, _NEW_BUCKET)
     await mirrors.reconnect(lab)
     return MadeFault(
-        "absent-replica",
         f"{_NEW_BUCKET} of {owner.name} is assigned to {name}, but its replica is missing",
         nodes=(name,),
         account=owner.key,
@@ -110,25 +100,17 @@ async def absent_replica(lab: LabServers, node: str | None = None) -> MadeFault:
     )
 
 
-async def system_bucket_missing(
-    lab: LabServers, node: str | None = None, *, stream: str = "KV_symphony_enforcement"
-) -> MadeFault:
+async def system_bucket_missing(lab: LabServers, _node: str, *, stream: str = "KV_symphony_enforcement") -> MadeFault:
     """Delete one of the seven system buckets."""
-    common.victim(lab, node)
     async with lab.client("symphony") as client:
         await buckets.request(client, f"STREAM.DELETE.{stream}")
     return MadeFault(
-        "system-bucket-missing",
-        f"{stream} was deleted",
-        nodes=common.names(lab),
-        account=lab.keys.identity.symphony.key,
-        stream=stream,
+        f"{stream} was deleted", nodes=common.names(lab), account=lab.keys.identity.symphony.key, stream=stream
     )
 
 
-async def jetstream_disabled(lab: LabServers, node: str | None = None) -> MadeFault:
+async def jetstream_disabled(lab: LabServers, name: str) -> MadeFault:
     """Remove the jetstream block from one node's nats.config."""
-    name = common.victim(lab, node, least=2)
     text = (lab.node(name).directory / layout.NATS_CONFIG).read_text()
     block = re.search(r"jetstream \{.*?\n\}\n", text, re.DOTALL)
     if block is None:
@@ -136,14 +118,13 @@ async def jetstream_disabled(lab: LabServers, node: str | None = None) -> MadeFa
     common.edit_nats_config(lab, name, block[0], "")
     await lab.restart_node(name)
     await common.settle_without(lab, name)
-    return MadeFault("jetstream-disabled", f"{name} runs without JetStream", nodes=(name,), key="jetstream")
+    return MadeFault(f"{name} runs without JetStream", nodes=(name,), key="jetstream")
 
 
-async def ghost_peer(lab: LabServers, node: str | None = None) -> MadeFault:
+async def ghost_peer(lab: LabServers, name: str) -> MadeFault:
     """Remove a node from the routes, but not from the meta group."""
-    name = common.victim(lab, node or common.names(lab)[-1], least=3)
     await _leave(lab, name)
-    return MadeFault("ghost-peer", f"{name} was removed and is still a peer", nodes=(name,))
+    return MadeFault(f"{name} was removed and is still a peer", nodes=(name,))
 
 
 async def _leave(lab: LabServers, name: str) -> None:
@@ -161,9 +142,8 @@ async def _leave(lab: LabServers, name: str) -> None:
         await sample_data.wait_settled(lab, rest)
 
 
-async def replica_not_replaced(lab: LabServers, node: str | None = None, *, account: str | None = None) -> MadeFault:
+async def replica_not_replaced(lab: LabServers, name: str, *, account: str | None = None) -> MadeFault:
     """Remove a node that has a replica of a bucket for which the last other node had no space at that time."""
-    name = common.victim(lab, node or common.names(lab)[-1], least=4)
     full = common.others(lab, name)[-1]
     owner = common.user(lab, account)
     await lab.stop_node(full)
@@ -181,7 +161,6 @@ async def replica_not_replaced(lab: LabServers, node: str | None = None, *, acco
     common.edit_nats_config(lab, full, small, usual)
     await _leave(lab, name)
     return MadeFault(
-        "replica-not-replaced",
         f"{name} was removed, and no node had space for its replica of {_NEW_BUCKET}",
         nodes=(name,),
         account=owner.key,
@@ -189,9 +168,8 @@ async def replica_not_replaced(lab: LabServers, node: str | None = None, *, acco
     )
 
 
-async def removed_node_runs(lab: LabServers, node: str | None = None) -> MadeFault:
+async def removed_node_runs(lab: LabServers, name: str) -> MadeFault:
     """Remove a node from the meta group and start it again; it is not a peer for some minutes."""
-    name = common.victim(lab, node, least=3)
     await lab.stop_node(name)
     async with lab.system_client(common.others(lab, name)[0]) as system:
         await buckets.request(system, "SERVER.REMOVE", {"peer": name})
@@ -203,7 +181,7 @@ async def removed_node_runs(lab: LabServers, node: str | None = None) -> MadeFau
             return None if leader else f"{name} knows no meta leader"
 
         await control.until(complaint, within=_REFUSED_WITHIN)
-    return MadeFault("removed-node-runs", f"{name} is running but is not a peer", nodes=(name,))
+    return MadeFault(f"{name} is running but is not a peer", nodes=(name,))
 
 
 async def _create_unseen_by(lab: LabServers, blind: str) -> AccountKeys:

@@ -36,7 +36,7 @@ def wait_for_meta(lab: Lab, what: str, holds: Callable[[dict[str, Any]], bool]) 
             answers = await control.ping(system, "JSZ", {"server_name": "node1"}, expect=1)
         return None if holds(answers.get("node1", {}).get("meta_cluster", {})) else f"no {what}"
 
-    asyncio.run(control.until(complaint, within=90, poll=0.3))
+    asyncio.run(control.until(complaint, within=90, every=0.3))
 
 
 def test_ac012_fault_a_node_misses_the_deletion(start: Callable[..., Lab]) -> None:

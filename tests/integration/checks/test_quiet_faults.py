@@ -15,6 +15,7 @@ import pytest
 from symphony_doctor.lab import helpers, layout
 from symphony_doctor.lab.cluster import Lab
 from tests.support.diagnosing import Doctor, StartBroken
+from tests.support.lab_ui import stop_ui
 
 pytestmark = pytest.mark.cluster
 
@@ -48,7 +49,7 @@ def test_js011_fault_more_replicas_than_the_size_asks_for(start_broken: StartBro
 def test_ex001_fault_wrong_replica_count(start: Callable[..., Lab]) -> None:
     """Extensions are told 5 replicas on three nodes; a service that tells 3 passes; no service is no health."""
     lab = start(nodes=3)
-    symphony = ("--creds", str(lab.symphony_credentials))
+    symphony = ("--creds", str(lab.credentials_of("symphony")))
     status, report = Doctor(lab).run("nats", *symphony)
     assert (status, status_of(report, "EX001")[0]) == (3, "skipped")
     assert "cirata.services.cluster.info: no service responds" in status_of(report, "EX001")[1]
@@ -75,7 +76,7 @@ def test_credentials_are_told_apart_by_the_servers(start: Callable[..., Lab]) ->
     lab = start(nodes=1)
     asyncio.run(helpers.start_service(lab))
     servers = ("--server", lab.nodes[0].client_url)
-    creds = ("--creds", str(lab.symphony_credentials), "--creds", str(lab.system_credentials))
+    creds = ("--creds", str(lab.credentials_of("symphony")), "--creds", str(lab.system_credentials))
     status, report = Doctor(lab).run_with(*servers, *creds)
     assert (status, status_of(report, "EX001")[0], status_of(report, "SV004")[0]) == (0, "passed", "passed")
 
@@ -130,7 +131,7 @@ def test_cf011_fault_refused_reload(start: Callable[..., Lab]) -> None:
 def test_ui001_fault_nothing_listens(start: Callable[..., Lab]) -> None:
     """The server runs and nothing listens on the instance's UI port."""
     lab = start(nodes=3)
-    asyncio.run(helpers.stop_ui(lab))
+    asyncio.run(stop_ui(lab))
     _, report = Doctor(lab).run("both")
     assert sorted(found(report, "UI001")) == [("error", (name,)) for name in ("node1", "node2", "node3")]
     assert all("refuses connections" in each["title"] for each in report["findings"])

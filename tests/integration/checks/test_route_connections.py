@@ -69,7 +69,7 @@ def wait_for(lab: Lab, what: str, holds: Callable[[Routes], bool]) -> None:
                 ).get("routes") or ()
         return None if holds(routes) else f"no {what}"
 
-    asyncio.run(control.until(complaint, within=90, poll=0.5))
+    asyncio.run(control.until(complaint, within=90, every=0.5))
 
 
 def findings(lab: Lab, codes: str, mode: str = "nats", *more: str) -> list[dict[str, Any]]:

@@ -30,6 +30,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
+from tests.support.scoped_keys import scoped_key
 
 pytestmark = pytest.mark.cluster
 
@@ -46,7 +47,7 @@ def changed(lab: Lab, text: str, later: int, **more: object) -> str:
 
 
 def untidy(lab: Lab, text: str) -> str:
-    scoped = jwt_make.scoped_key(new_key(nkey.Kind.ACCOUNT), "reader", publish=["a.>"], subscribe=[])
+    scoped = scoped_key(new_key(nkey.Kind.ACCOUNT), "reader", publish=["a.>"], subscribe=[])
     revoked = {new_key(nkey.Kind.USER): int(time.time())}
     return changed(lab, text, 10, revocations=revoked, signing_keys=[scoped], of_a_later_version={"x": [1]})
 

@@ -197,7 +197,7 @@ def test_an_interrupt_during_the_creation_removes_the_bucket(lab: Lab) -> None:
 
     async def scenario() -> None:
         async with relay(lab, b"PUB $JS.API.STREAM.CREATE") as held:
-            user = creds_file(lab.symphony_credentials)
+            user = creds_file(lab.credentials_of("symphony"))
             channel = Channel(public_address(held.url), Tls().context())
             await channel.open(Deadline.after(60))
             await channel.log_in(user, Deadline.after(60), headers=True, no_responders=True)

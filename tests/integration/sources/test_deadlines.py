@@ -55,7 +55,7 @@ def test_four_dead_hosts_of_five_cost_one_deadline(site: Site, tmp_path: Path) -
         str(site.lab.system_credentials),
     ]
     mixed += ["--server", ",".join(urls[name] for name in DEAD[1:])]
-    two = [*nats, "--creds", str(site.lab.symphony_credentials)]
+    two = [*nats, "--creds", str(site.lab.credentials_of("symphony"))]
     bundle = tmp_path / "bundle.tar.gz"
     commands = (
         *(["run", *which, "--format", "json"] for which in (both, nats, mixed, two)),

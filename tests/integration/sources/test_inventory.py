@@ -90,7 +90,7 @@ def test_the_command_line_goes_before_it(lab: Lab, tmp_path: Path) -> None:
 def test_profiles_and_addresses_of_nodes(lab: Lab, tmp_path: Path) -> None:
     """A node by its addresses alone: its server and its UI are the same node."""
     first = lab.nodes[0]
-    ui = first.ui_url
+    ui = f"http://{first.host}:{first.ui_port}"
     profile = f'[profiles.one.nodes.one]\nnats = "{lab.urls()[0]}"\nui = "{ui}"\n'
     write(tmp_path, lab, profile)
     done = run(tmp_path, "--profile", "one")

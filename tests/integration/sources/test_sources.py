@@ -82,7 +82,7 @@ def test_one_server_leads_to_all(lab: Lab) -> None:
 
 def test_credentials_of_another_account(lab: Lab) -> None:
     """Credentials that are good, and not the system account's: said so, and nothing is taken for well."""
-    done = run_doctor(lab, "--creds", lab.symphony_credentials)
+    done = run_doctor(lab, "--creds", lab.credentials_of("symphony"))
     assert (done.status, [each["means"] for each in done.report["access"]]) == (0, ["account credentials"])
     assert "no access to the system account" in done.check("JS003")["reason"]
     assert done.check("JS003")["status"] == "skipped"
@@ -125,7 +125,7 @@ def test_garbage_in_a_creds_file(jwt: str, seed: str, lab: Lab, tmp_path: Path) 
 
 def test_a_seed_beside_the_jwt_of_another_user(lab: Lab, tmp_path: Path) -> None:
     """Two halves of different files: said before any server is asked."""
-    whole, other = (path.read_text() for path in (lab.system_credentials, lab.symphony_credentials))
+    whole, other = (path.read_text() for path in (lab.system_credentials, lab.credentials_of("symphony")))
     cut = "-----BEGIN USER NKEY SEED-----"
     path = tmp_path / "mixed.creds"
     path.write_text(whole[: whole.index(cut)] + other[other.index(cut) :])

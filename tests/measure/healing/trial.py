@@ -142,7 +142,7 @@ def _call(lab: Lab, *command: str, killed_after: float | None = None) -> tuple[i
     lab.save()
     nodes = [argument for node in lab.nodes for argument in ("--node", node.directory)]
     accounts = [lab.credentials_of(each.name) for each in lab.keys.users]
-    options: list[str | Path] = ["--creds", lab.system_credentials, "--creds", lab.symphony_credentials]
+    options: list[str | Path] = ["--creds", lab.system_credentials, "--creds", lab.credentials_of("symphony")]
     options += [argument for each in accounts for argument in ("--repair-creds", each)]
     options += ["--tlsca", lab.authority] if lab.authority is not None else []
     control = shlex.join(("env", f"PYTHONPATH={_HERE}", sys.executable, "-m", "tests.measure.healing.service"))

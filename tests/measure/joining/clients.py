@@ -59,7 +59,7 @@ async def _symphony(lab: Lab, work: Work) -> None:
 async def _create_buckets(lab: Lab, url: str, work: Work) -> None:
     async with control.connected(url, lab.system_credentials) as system:
         seen = len(await control.ping(system, "STATSZ", expect=9, window=0.2))
-    async with control.connected(url, lab.symphony_credentials) as client:
+    async with control.connected(url, lab.credentials_of("symphony")) as client:
         for bucket in buckets.SYSTEM_BUCKETS:
             config = buckets.bucket_config(buckets.system_stream(bucket), layout.replicas_for(seen))
             reply = await client.request(

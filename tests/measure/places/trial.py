@@ -44,7 +44,7 @@ def differences(runtime: Runtime, fault: str, root: Path) -> dict[str, list[str]
 
 
 def _findings(lab: Lab, runtime: Runtime, *options: str) -> set[str]:
-    login = [f"--creds={lab.system_credentials}", f"--creds={lab.symphony_credentials}"]
+    login = [f"--creds={lab.system_credentials}", f"--creds={lab.credentials_of('symphony')}"]
     login += [f"--tlsca={lab.authority}"] if lab.authority is not None else []
     done = doctor(
         "run", "--format=json", "--timeout=10s", "--ignore=K8", *login, *options,

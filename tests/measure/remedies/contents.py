@@ -175,7 +175,7 @@ async def _single_copy(lab: Lab, client: Client, stream: str, holder: str, repli
             return None
         return f"{stream} is not on {holder} alone"
 
-    await control.until(complaint, within=40, poll=0.2)
+    await control.until(complaint, within=40, every=0.2)
 
 
 async def acknowledge(client: Client, stream: str, count: int) -> None:

@@ -15,12 +15,20 @@ from nats.aio.client import Client
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import JetStreamLimits
 from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
-from symphony_doctor.lab import buckets, control, helpers, layout, leadership, sample_data
+from symphony_doctor.lab import buckets, control, layout, leadership, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults import identity as faults_identity
-from symphony_doctor.lab.identity import create_identity, create_user_account, credentials, mirror_imports, sign_system
+from symphony_doctor.lab.identity import (
+    create_identity,
+    create_user_account,
+    credentials,
+    mirror_imports,
+    sign_operator,
+    sign_system,
+)
+from tests.support.lab_ui import stop_ui
 
 from . import contents
 
@@ -188,7 +196,7 @@ async def system_account_changed(lab: Lab) -> None:
     own = lab.keys.identity
     changed = replace(own, system=replace(own.system, seed=create_seed(Kind.ACCOUNT)))
     changed = replace(changed, system=replace(changed.system, jwt=sign_system(changed)))
-    changed = replace(changed, operator_jwt=faults_identity._operator_jwt(changed, changed.system.key))
+    changed = replace(changed, operator_jwt=sign_operator(changed))
     for node in common.names(lab):
         faults_identity._give_identity(lab, node, changed)
 
@@ -251,7 +259,7 @@ async def wrong_route(lab: Lab, node: str, other: str) -> None:
 
 async def without_ui(lab: Lab) -> None:
     """Let nothing answer on the UI ports, while the servers run."""
-    await helpers.stop_ui(lab)
+    await stop_ui(lab)
 
 
 async def emptied(lab: Lab, *nodes: str) -> None:

@@ -149,7 +149,7 @@ def diagnose(lab: Lab, *more: str) -> dict[str, Any]:
     """Run the doctor as an operator does, and return its report."""
     nodes = [argument for node in lab.nodes for argument in ("--node", str(node.directory))]
     authority = ("--tlsca", str(lab.authority)) if lab.authority else ()
-    credentials = ("--creds", str(lab.system_credentials), "--creds", str(lab.symphony_credentials))
+    credentials = ("--creds", str(lab.system_credentials), "--creds", str(lab.credentials_of("symphony")))
     command = ("run", "--no-inventory", *nodes, *credentials, *authority, *more, "--format", "json")
     return doctor(*command, within=120).report
 

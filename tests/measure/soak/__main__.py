@@ -84,7 +84,7 @@ async def _wait_healthy(lab: Lab) -> None:
         return None if [each.get("status") for each in answers.values()] == ["ok"] * len(lab.nodes) else str(answers)
 
     async with lab.system_client() as system:
-        await control.until(complaint, within=_HEALTHY_WITHIN, poll=0.25)
+        await control.until(complaint, within=_HEALTHY_WITHIN, every=0.25)
 
 
 async def _diagnose(lab: Lab, mode: str) -> tuple[list[str], bytes]:

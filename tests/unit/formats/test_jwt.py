@@ -27,6 +27,7 @@ from symphony_doctor.formats.nats.jwt import (
 from symphony_doctor.formats.nats.nkey import Kind
 from symphony_doctor.model.identity import OperatorIdentity
 from symphony_doctor.sources.node.tokens import token_of
+from tests.support.scoped_keys import scoped_key
 
 # Made by nats-io/jwt v2.8.2: an operator with everything, an account with tiers and a scoped signing key,
 # an account without JetStream.
@@ -107,7 +108,7 @@ class Trust:
                 issued_at=NOW,
             )
         )
-        entry = jwt_make.scoped_key(scoped, "role", publish=["a"], subscribe=["b"])
+        entry = scoped_key(scoped, "role", publish=["a"], subscribe=["b"])
         self.account_claims = jwt_make.account_claims(self.account_public, "A", signing_keys=[key, entry], **account)
         self.account = decode(jwt_make.encode(self.account_claims, self.operator_key_seed, issued_at=NOW))
 
