@@ -10,11 +10,13 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Node, Seen, known
 from symphony_doctor.formats.logs.messages import is_refused_login
-from symphony_doctor.model import timing
+from symphony_doctor.model import retention, timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.finding import with_condition
 from symphony_doctor.model.lookup import by_key, items_of
+from symphony_doctor.model.reported import meta_leader, reported_streams
+from symphony_doctor.safety.node_store import held_by
 
 T = TypeVar("T")
 
@@ -40,13 +42,17 @@ def one_sample(reason: str) -> Callable[[Check], Check]:
 __all__ = [
     "by_key",
     "gaps_of",
+    "held_by",
     "is_new",
     "is_refused_login",
     "items_of",
+    "meta_leader",
     "one_sample",
     "read_at",
     "reported_at",
+    "reported_streams",
     "require",
+    "retention",
     "timing",
     "with_condition",
 ]

@@ -28,6 +28,7 @@ from symphony_doctor.api import (
     plural,
     replicas_wanted,
 )
+from symphony_doctor.internal_api import by_key, reported_streams
 
 from ..common.wording import listing, verb
 from .commands import (
@@ -39,7 +40,7 @@ from .commands import (
 )
 from .nats_versions import has_newer_settings, keeping_settings
 from .paths import accounts_of, move_store_aside, storage_of, stream_directories
-from .procedures import MOST_STREAMS, discard, node_named, owner, step, whole_store
+from .procedures import MOST_STREAMS, discard, node_named, owner, step, stored_replicas, whole_store
 from .scaling import config_of, scale
 
 
@@ -87,8 +88,7 @@ def _longest_copies(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]])
     """Return the node to restore each stream from: the one with the highest sequence, else the first one."""
     best: dict[StreamKey, tuple[int, str]] = {}
     for name, streams in held.items():
-        server = node_named(cluster, name).jetstream
-        states = server.value.streams if isinstance(server, Seen) else ()
+        states = reported_streams(node_named(cluster, name))
         last = {StreamKey(each.account, each.config.name): each.last_sequence for each in states}
         for key in streams:
             if key not in best or last.get(key, 0) > best[key][0]:
@@ -101,22 +101,22 @@ def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], 
     config = "nats.config"
     yield from step("1. Stop the server and remove the cluster block", STOP, open_file(config), node=name)
     yield from step("2. Start it alone", PREPARED_START, Pause(10), node=name)
-    by_account: dict[str, list[str]] = {}
-    for each in streams:
-        by_account.setdefault(each.account, []).append(each.name)
-    for account, own in by_account.items():
-        server = node_named(cluster, name).client_url
-        yield from step(
-            f"3. Back up, with credentials of account {owner(cluster, account)}",
-            *(
-                (back_up_account(cluster, account, own, server),)
-                if is_new
-                else (back_up_stream(cluster, StreamKey(account, each), server) for each in own)
-            ),
-            node=name,
-            account=account,
-        )
+    yield from back_up_streams("3. ", cluster, node_named(cluster, name), streams, whole_accounts=is_new)
     yield from step("4. Stop it and restore the cluster block", STOP, open_file(config), node=name)
+
+
+def back_up_streams(
+    number: str, cluster: Cluster, node: Node, streams: Iterable[StreamKey], *, whole_accounts: bool
+) -> Iterator[AnyStep]:
+    """Yield the commands that save streams which only one node serves. ``number`` begins their headings."""
+    for account, keys in by_key((each.account, each) for each in streams).items():
+        if whole_accounts:
+            command = _saving(("account", "backup"), ("backup", "account"), cluster, keys)
+            commands = [replace(command, options=(f"backup-{account[:8]}", "-f"), server=node.client_url)]
+        else:
+            commands = [back_up_stream(cluster, key, node.client_url) for key in keys]
+        heading = f"{number}Back up, with credentials of account {owner(cluster, account)}"
+        yield from step(heading, *commands, node=node.name, account=account)
 
 
 def _backup_of(key: StreamKey) -> str:
@@ -128,16 +128,6 @@ def _saving(words: tuple[str, str], newer: tuple[str, ...], cluster: Cluster, ke
     if any(has_newer_settings(config_of(cluster, key)) for key in keys):
         return Nats(newer, version="0.5.1")
     return Nats(words)
-
-
-def back_up_account(cluster: Cluster, account: str, names: Iterable[str], server: str | None) -> Nats:
-    """Return the command that saves all streams of an account, for those with some ``names``.
-
-    ``server`` is the only one that has them.
-    """
-    keys = (StreamKey(account, each) for each in names)
-    command = _saving(("account", "backup"), ("backup", "account"), cluster, keys)
-    return replace(command, options=(f"backup-{account[:8]}", "-f"), server=server)
 
 
 def back_up_stream(cluster: Cluster, key: StreamKey, server: str | None = None) -> Nats:
@@ -155,7 +145,7 @@ def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
 def restore_stream(cluster: Cluster, key: StreamKey) -> Nats:
     """Return the command that restores a stream from its backup, with the replicas that it should have."""
     command = _saving(("stream", "restore"), ("backup", "restore", "stream"), cluster, (key,))
-    return replace(command, options=(_backup_of(key), *replicas(cluster)))
+    return replace(command, options=(_backup_of(key), "--replicas", str(replicas_wanted(cluster.size))))
 
 
 def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
@@ -206,11 +196,6 @@ def _operator(node: Node) -> Evidence[tuple[str, ...]]:
     return Seen(operator.value.keys, operator.where) if isinstance(operator, Seen) else operator
 
 
-def replicas(cluster: Cluster) -> tuple[str, ...]:
-    """Return the option for the replicas that a cluster of this size is to have."""
-    return ("--replicas", str(replicas_wanted(cluster.size)))
-
-
 def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
     """Save streams that the meta group does not know, create them again, and put their data back.
 
@@ -246,14 +231,9 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
         commands += step("6. Put the data back on all nodes", *back, node=name)
     commands += step("7. Start all nodes", *(replace(PREPARED_START, node=name) for name in everyone))
     commands += step("8. Wait until the cluster is healthy", WAIT)
-    wanted = {
-        StreamKey(each.account, each.name): each.config.num_replicas
-        for name in names
-        for each in node_named(cluster, name).stream_directories.get()
-        if each.config is not None
-    }
+    wanted = stored_replicas(node_named(cluster, name) for name in names)
     for key in streams[:MOST_STREAMS]:
-        if wanted.get(key, 1) > 1:
+        if key in wanted:
             commands += step(
                 f"9. Add the replicas, with credentials of account {owner(cluster, key.account)}",
                 scale(key.account, key.name, wanted[key], config_of(cluster, key)),

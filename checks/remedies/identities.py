@@ -33,9 +33,10 @@ from symphony_doctor.api import (
     plural,
     pod_of,
 )
+from symphony_doctor.internal_api import held_by
 
 from ..common.wording import listing, verb
-from .backups import back_up_account, require_backups, restore_stream
+from .backups import back_up_streams, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, open_file
 from .paths import accounts_of, copy_accounts, copy_store, move_store_aside, storage_of
 from .procedures import MOST_STREAMS, discard, node_named, owner, step
@@ -51,7 +52,7 @@ def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str
         if len(former) == 1 and former == {_system_account(cluster, name) for name in group}:
             return group  # its meta group is the one that knows the streams
     largest, richest = grouped[0], max(grouped, key=lambda group: weight(cluster, group))
-    was_one = _streams_of(cluster, largest) & _streams_of(cluster, richest) or not _streams_of(cluster, richest)
+    was_one = held_by(cluster, *largest) & held_by(cluster, *richest) or not held_by(cluster, *richest)
     return largest if was_one and len(largest) > len(grouped[1]) else richest
 
 
@@ -65,7 +66,7 @@ def weight(cluster: Cluster, names: Iterable[str]) -> tuple[int, int, int]:
         max((copy.last for copy in copies.of(each).values() if copy.node in every), default=0)
         for each in filter(None, streams)
     )
-    return len(data), len(_streams_of(cluster, every)), messages
+    return len(data), len(held_by(cluster, *every)), messages
 
 
 def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -140,12 +141,12 @@ def choice_of_data(cluster: Cluster, names: Iterable[str]) -> str:
 
 def source_of(cluster: Cluster, group: Iterable[str]) -> str:
     """Return the node of a group to copy the configuration from: the one that holds the most streams."""
-    return max(group, key=lambda name: len(_streams_of(cluster, (name,))))
+    return max(group, key=lambda name: len(held_by(cluster, name)))
 
 
 def data_of(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamKey]:
     """Return the streams on the disks of some nodes, without the buckets that Symphony makes by itself."""
-    return frozenset(key for key in _streams_of(cluster, names) if key.name not in SYSTEM_BUCKETS)
+    return frozenset(key for key in held_by(cluster, *names) if key.name not in SYSTEM_BUCKETS)
 
 
 def has_unknown_data(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
@@ -158,11 +159,6 @@ def has_unknown_data(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
         and isinstance(node.stream_directories, Missing)
         and not node.stream_directories.is_absence
     )
-
-
-def _streams_of(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamKey]:
-    nodes = filter(None, map(cluster.node, names))
-    return frozenset[StreamKey]().union(*map(held_streams, nodes))
 
 
 def _system_account(cluster: Cluster, name: str) -> str | None:
@@ -182,10 +178,10 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
         return _read_stores(cluster, unknown)
     own = data_of(cluster, targets) - data_of(cluster, kept)
     keeping = (name for name in targets if keeps_store(cluster, kept[0], node_named(cluster, name)))
-    lost = tuple(sorted(own - _streams_of(cluster, keeping)))
+    lost = tuple(sorted(own - held_by(cluster, *keeping)))
     foreign = [name for name in targets if not keeps_store(cluster, source, node_named(cluster, name))]
     # empty stores would outvote the only copy of the data
-    at_once = len(foreign) >= cluster.majority and bool(_streams_of(cluster, kept))
+    at_once = len(foreign) >= cluster.majority and bool(held_by(cluster, *kept))
     commands = [*_back_up(cluster, targets, lost)]
     left = set(lost)
     for node in (node_named(cluster, name) for name in targets):
@@ -307,16 +303,7 @@ def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[Strea
                 Pause(10),
                 node=name,
             )
-        names: dict[str, list[str]] = {}
-        for each in own:
-            names.setdefault(each.account, []).append(each.name)
-        for account, of_account in names.items():
-            yield from step(
-                f"Back up, with credentials of account {owner(cluster, account)}",
-                back_up_account(cluster, account, of_account, node.client_url),
-                node=name,
-                account=account,
-            )
+        yield from back_up_streams("", cluster, node, own, whole_accounts=True)
 
 
 def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Iterable[StreamKey]) -> Iterator[AnyStep]:
@@ -324,7 +311,7 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
 
     Accounts of two identities are matched by their names. A stream whose name is then in use stays in its backup.
     """
-    taken = {(owner(cluster, key.account), key.name) for key in _streams_of(cluster, (source,))}
+    taken = {(owner(cluster, key.account), key.name) for key in held_by(cluster, source)}
     held = {name: held_streams(node_named(cluster, name)) for name in targets}
     every = tuple(streams)
     for key in every[:MOST_STREAMS]:

@@ -12,12 +12,13 @@ from symphony_doctor.api import (
     Cluster,
     Discard,
     Iterable,
-    Mapping,
     Nats,
     Node,
     StreamKey,
     held_streams,
+    on_each,
 )
+from symphony_doctor.internal_api import items_of
 
 from ..common.wording import short_key
 from .commands import (
@@ -57,15 +58,30 @@ def whole_store(cluster: Cluster, name: str) -> Discard:
     return discard(node, held_streams(node))
 
 
-def while_stopped(changes: Mapping[str, tuple[AnyStep, ...]]) -> tuple[AnyStep, ...]:
-    """Change nodes while all of them are stopped: servers with former stores must not meet one with a new store."""
-    names = tuple(changes)
+def while_stopped(
+    names: Iterable[str], *changes: AnyStep, stop: str = "", start: str = "", wait: str = ""
+) -> tuple[AnyStep, ...]:
+    """Make step 2 while some nodes are all stopped: servers with former stores must not meet one with a new store.
+
+    ``stop``, ``start`` and ``wait`` end the headings of the other steps.
+    """
+    nodes = tuple(names)
     return (
-        *step(f"1. Stop {them(names)}", *(replace(STOP, node=name) for name in names)),
-        *(command for each in changes.values() for command in each),
-        *step(f"3. Start {them(names)}", *(replace(PREPARED_START, node=name) for name in names)),
-        *step("4. Wait until the cluster is healthy", WAIT),
+        *on_each(nodes, *step(f"1. Stop {stop or them(nodes)}", STOP)),
+        *changes,
+        *on_each(nodes, *step(f"3. Start {start or them(nodes)}", PREPARED_START)),
+        *step(f"4. Wait until the cluster is healthy{wait}", WAIT),
     )
+
+
+def stored_replicas(nodes: Iterable[Node]) -> dict[StreamKey, int]:
+    """Return the streams with several replicas on the disks of some nodes, each with their number."""
+    return {
+        StreamKey(each.account, each.name): each.config.num_replicas
+        for node in nodes
+        for each in items_of(node.stream_directories)
+        if each.config is not None and each.config.num_replicas > 1
+    }
 
 
 def them(names: tuple[str, ...]) -> str:

@@ -19,9 +19,9 @@ from symphony_doctor.api import (
     Remedy,
     Risk,
     Seen,
-    StreamKey,
     held_streams,
 )
+from symphony_doctor.internal_api import held_by
 
 from ..common.wording import listing
 from .commands import (
@@ -42,18 +42,12 @@ from .paths import (
     store_aside,
     stream_directories,
 )
-from .procedures import MOST_STREAMS, node_named, step
+from .procedures import MOST_STREAMS, node_named, step, stored_replicas, while_stopped
 
 
 def has_every_replicated(cluster: Cluster, name: str) -> bool:
     """Return whether a node holds every stream with several replicas: then its store can replace all others."""
-    return held_streams(node_named(cluster, name)) >= {
-        StreamKey(each.account, each.name)
-        for node in cluster.nodes
-        if isinstance(node.stream_directories, Seen)
-        for each in node.stream_directories.value
-        if each.config is not None and each.config.num_replicas > 1
-    }
+    return held_by(cluster, name).issuperset(stored_replicas(cluster.nodes))
 
 
 def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
@@ -64,9 +58,7 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     """
     commands = [*step("1. Stop all nodes", *(replace(STOP, node=name) for name in names))]
     for name in names:
-        node = node_named(cluster, name)
-        if isinstance(node.nats_config, Missing) and node.nats_config.is_absence:
-            commands += _give_identity(name, names[0], number=2)
+        commands += _give_identity(node_named(cluster, name), names[0])
     for name in names[:-1]:
         commands += step(f"3. Start {name}. Go on when its streams have a leader", PREPARED_START, node=name)
         commands += step("3. Wait for elections; large stores need longer", Pause(30))
@@ -79,13 +71,11 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     )
 
 
-def _give_identity(name: str, source: str, *, number: int) -> tuple[AnyStep, ...]:
-    """Return the commands that give a new machine the two configuration files of another node."""
-    return step(
-        f"{number}. Give {name} the identity of {source}. Set its own server_name, ports and cluster block",
-        CopyConfiguration(source),
-        node=name,
-    )
+def _give_identity(node: Node, source: str) -> Iterator[AnyStep]:
+    """Yield the command that gives a node the two configuration files of another one, if it is a new machine."""
+    if isinstance(node.nats_config, Missing) and node.nats_config.is_absence:
+        heading = f"2. Give {node.name} the identity of {source}. Set its own server_name, ports and cluster block"
+        yield from step(heading, CopyConfiguration(source), node=node.name)
 
 
 def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remedy:
@@ -105,8 +95,7 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remed
             if not held_streams(node) and account_keys(node) < account_keys(holder):
                 kept = Aside(accounts_of(node)) if isinstance(node.account_files, Seen) else None
                 commands += copy_accounts(f"2. Copy the account JWTs to {node.name}", holder, node, kept=kept)
-        if isinstance(node.nats_config, Missing) and node.nats_config.is_absence:
-            commands += _give_identity(node.name, source, number=2)
+        commands += _give_identity(node, source)
     commands += step(
         # with an empty store they would outvote the data
         "4. Only if all copies succeeded: start all nodes",
@@ -182,8 +171,6 @@ def form_again(nodes: Iterable[Node]) -> Remedy:
     every = tuple(node for node in nodes if isinstance(node.store, Seen) and isinstance(node.system_account, Seen))
     commands: list[AnyStep] = []
     for node in every:
-        commands += step("1. Stop all nodes", STOP, node=node.name)
-    for node in every:
         path = node.store.get().path
         state, kept = f"{path}/{node.system_account.get()}/_js_", f"{beside_store(node, path)}/former-meta-group"
         commands += step(
@@ -192,7 +179,5 @@ def form_again(nodes: Iterable[Node]) -> Remedy:
             MoveAside(state, Aside(kept)),
             node=node.name,
         )
-    for node in every:
-        commands += step("3. Start all nodes", PREPARED_START, node=node.name)
-    commands += step("4. Wait until the cluster is healthy", WAIT)
-    return Remedy("Correct the routes, and let the meta group form again", tuple(commands), Risk.DISRUPTIVE)
+    steps = while_stopped((node.name for node in every), *commands, stop="all nodes", start="all nodes")
+    return Remedy("Correct the routes, and let the meta group form again", steps, Risk.DISRUPTIVE)

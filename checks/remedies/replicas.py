@@ -25,10 +25,10 @@ from symphony_doctor.api import (
     quorum_of,
     replicas_wanted,
 )
+from symphony_doctor.internal_api import retention
 
 from ..common.wording import account_words, listing, verb
 from .commands import (
-    PREPARED_START,
     START,
     STOP,
     WAIT,
@@ -37,7 +37,7 @@ from .commands import (
     peer_removal,
 )
 from .paths import beside_store
-from .procedures import MOST_STREAMS, discard, owner, step
+from .procedures import MOST_STREAMS, discard, owner, step, while_stopped
 from .scaling import config_of, scale
 
 ALL_CURRENT = Wait(Goal.CURRENT.value, 5)
@@ -109,16 +109,11 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
     return Remedy(
         f"Move {verb(len(every), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
         f"{listing(dict.fromkeys(each.name for each in every))} from the other nodes",
-        (
-            *step(f"1. Stop only {node.name}", STOP, node=node.name),
-            *step(
-                "2. Move its copies and its Raft logs aside",
-                logs,
-                *copies,
-                node=node.name,
-            ),
-            *step("3. Start it. It copies the streams from the other nodes", PREPARED_START, node=node.name),
-            *step("4. Wait until the cluster is healthy", WAIT),
+        while_stopped(
+            (node.name,),
+            *step("2. Move its copies and its Raft logs aside", logs, *copies, node=node.name),
+            stop=f"only {node.name}",
+            start="it. It copies the streams from the other nodes",
         ),
         Risk.DISRUPTIVE,
     )
@@ -127,19 +122,17 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
 def refill(cluster: Cluster, stream: Stream) -> Remedy:
     """Make the replicas of a stream anew from the copy of its leader, without a restart."""
     # new replicas of an interest stream drop what arrives before they have its consumers
-    is_interest = stream.config.shown.get("retention", "").strip('"') == "interest"
+    is_interest = retention.setting(stream.config, "retention") == "interest"
+    down, back = (
+        replace(scale(stream.account, stream.name, each, stream.config), account=stream.account)
+        for each in (1, stream.config.num_replicas)
+    )
     # a server that is given the stream again before it has deleted its copy keeps the old messages
     return Remedy(
         f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back. "
         + ("Stop its publishers first. " if is_interest else "")
         + f"Use credentials of account {owner(cluster, stream.account)}",
-        (
-            replace(scale(stream.account, stream.name, 1, stream.config), account=stream.account),
-            Pause(10),
-            replace(
-                scale(stream.account, stream.name, stream.config.num_replicas, stream.config), account=stream.account
-            ),
-        ),
+        (down, Pause(10), back),
         Risk.DISRUPTIVE,
     )
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
     Aside,
     Cluster,
     Inspect,
@@ -25,9 +25,6 @@ from symphony_doctor.api import (
 from ..common.former_names import former_name
 from ..common.wording import listing, verb
 from .commands import (
-    PREPARED_START,
-    STOP,
-    WAIT,
     open_file,
     with_action,
 )
@@ -37,20 +34,20 @@ from .procedures import node_named, step, them, while_stopped
 
 def restore_named_storage(cluster: Cluster, former: Mapping[str, str]) -> Remedy:
     """Restore the names of servers and what they deleted under new ones; ``former`` are the names by node."""
-    changes = {}
+    changes: list[AnyStep] = []
     for name in sorted(former):
         node = node_named(cluster, name)
         change = SettingChange("server_name", "set", former[name])
-        changes[name] = step(
+        changes += step(
             "2. Restore the former server_name, and the storage from a backup",
             open_file("nats.config", change=change),
             Inspect(("ls", "-ld", NodePath(storage_of(node)))),
             node=name,
         )
     return Remedy(
-        f"Restore the former server_name and a backup of the storage while {listing(changes)} "
-        f"{verb(len(changes), 'is', 'are')} stopped",
-        while_stopped(changes),
+        f"Restore the former server_name and a backup of the storage while {listing(sorted(former))} "
+        f"{verb(len(former), 'is', 'are')} stopped",
+        while_stopped(sorted(former), *changes),
         Risk.DISRUPTIVE,
     )
 
@@ -75,7 +72,7 @@ def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remed
     target = next(iter(new))
     if len(new) > 1 or target is None or not is_account_key(target) or not is_account_key(account):
         return (back,)
-    commands = [*step("1. Stop these nodes", *(replace(STOP, node=name) for name in former))]
+    commands: list[AnyStep] = []
     for name in former:
         node = node_named(cluster, name)
         folder = f"{storage_of(node)}/jetstream"
@@ -86,13 +83,12 @@ def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remed
             Move(f"{folder}/{account}", f"{folder}/{target}"),
             node=name,
         )
-    commands += step("3. Start all nodes", *(replace(PREPARED_START, node=name) for name in former))
-    commands += step("4. Wait until the cluster is healthy, with credentials of the new system account", WAIT)
+    login = ", with credentials of the new system account"
     return (
         Remedy(
             f"Stop {them(tuple(former))}, and rename the directory of the former system_account before the next "
             "start. It contains the state of the meta group",
-            tuple(commands),
+            while_stopped(former, *commands, stop="these nodes", start="all nodes", wait=login),
             Risk.DISRUPTIVE,
         ),
         back,

@@ -25,6 +25,7 @@ from symphony_doctor.api import (
     cannot_start,
     on_each,
 )
+from symphony_doctor.internal_api import items_of
 
 from ..common.wording import listing, verb
 from .commands import CHECK_CONFIGURATION, START, open_file, read_log, restart, together
@@ -85,8 +86,7 @@ def lacks_store_key(node: Node) -> bool:
     if isinstance(config, Missing) or config.value.lacking("jetstream.key", "jetstream.tpm") is not None:
         return False
     has_key = any(each.path[:2] in {("jetstream", "key"), ("jetstream", "tpm")} for each in config.value.settings)
-    directories = node.stream_directories.value if isinstance(node.stream_directories, Seen) else ()
-    return not has_key and any(each.encrypted for each in directories)
+    return not has_key and any(each.encrypted for each in items_of(node.stream_directories))
 
 
 def start(nodes: Iterable[str]) -> Remedy:

@@ -8,6 +8,7 @@ from symphony_doctor.api import (
     Aside,
     Cluster,
     CopyFiles,
+    Discard,
     Inspect,
     Iterable,
     MakeDirectory,
@@ -51,20 +52,10 @@ def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False)
             )
             continue
         if is_set:
-            commands += step(
-                f"Set jetstream.store_dir to {parent(configured)}",
-                open_file("nats.config", change=_store_dir(parent(configured))),
-                node=name,
-            )
-        commands += step(
-            f"Move the store of {name}",
-            STOP,
-            MakeDirectory(parent(configured)),
-            Move(used, configured),
-            PREPARED_START,
-            node=name,
+            commands.append(_set_store_dir("", name, parent(configured)))
+        commands += _in_turn(
+            f"Move the store of {name}", name, MakeDirectory(parent(configured)), Move(used, configured)
         )
-        commands += step(f"Wait until {name} is healthy, then continue", WAIT)
     return Remedy(
         f"Move the store of {listing(name for name, _, _ in every)} to the new directory"
         + (", one node at a time" if len(every) > 1 else ""),
@@ -78,21 +69,11 @@ def use_former_store(cluster: Cluster, paths: Mapping[str, str]) -> Remedy:
     names = tuple(sorted(paths))
     if _has_two_histories(cluster, names):
         return _keep_both(cluster, names, "directories")
-    setting = {
-        name: step(
-            f"2. Set jetstream.store_dir to {parent(paths[name])}",
-            replace(
-                open_file("nats.config", change=_store_dir(parent(paths[name]))),
-                discards=whole_store(cluster, name),
-            ),
-            node=name,
-        )
-        for name in names
-    }
+    edits = (_set_store_dir("2. ", name, parent(paths[name]), whole_store(cluster, name)) for name in names)
     return Remedy(
         f"Set store_dir to its former value on {listing(names)} while {them(names)} "
         f"{verb(len(names), 'is', 'are')} stopped. Data written since then stays in the other directory",
-        while_stopped(setting),
+        while_stopped(names, *edits),
         Risk.DISRUPTIVE,
     )
 
@@ -123,25 +104,23 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
     names = tuple(sorted(places))
     if _has_two_histories(cluster, names):
         return _keep_both(cluster, names, "disks")
-    mounting: dict[str, tuple[AnyStep, ...]] = {}
+    commands: list[AnyStep] = []
+    is_minority = len(names) < cluster.majority
     for name in names:
         mount, store = places[name]
-        mounting[name] = (
+        mounting = (
             MoveAside(store, Aside(mount), discards=whole_store(cluster, name)),
             Run(("mount", NodePath(mount)), as_root=True),
             Run(("sh", "-c", _FILL, "sh", NodePath(store), Aside(mount)), as_root=True),
         )
-    commands: list[AnyStep] = []
-    if len(names) < cluster.majority:
-        for name in names:
-            commands += step(f"Mount the disk of {name}", STOP, *mounting[name], PREPARED_START, node=name)
-            commands += step(f"Wait until {name} is healthy, then continue", WAIT)
-    else:
-        commands += while_stopped({name: step("2. Mount the disk", *mounting[name], node=name) for name in names})
+        if is_minority:
+            commands += _in_turn(f"Mount the disk of {name}", name, *mounting)
+        else:
+            commands += step("2. Mount the disk", *mounting, node=name)
     return Remedy(
         f"Mount the disk while {listing(names)} {verb(len(names), 'is', 'are')} stopped. Data written since the start "
         "is kept beside the mount point",
-        tuple(commands),
+        tuple(commands) if is_minority else while_stopped(names, *commands),
         Risk.DISRUPTIVE,
     )
 
@@ -164,8 +143,7 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
             below = f"/{key.account}/streams/{key.name}"
             here, kept = f"{storage_of(node)}/jetstream{below}", replace(store_aside(node), below=below)
             moves += (MoveAside(here, kept, discards=discard(node, (key,))), CopyFiles(former + below, name, here))
-        commands += step(f"Put the streams of {name} back while it is stopped", STOP, *moves, PREPARED_START, node=name)
-        commands += step(f"Wait until {name} is healthy, then continue", WAIT)
+        commands += _in_turn(f"Put the streams of {name} back while it is stopped", name, *moves)
     return Remedy(
         f"Copy these streams from the former store of {listing(names)}"
         + (", one node at a time" if len(names) > 1 else "")
@@ -175,8 +153,15 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
     )
 
 
-def _store_dir(path: str) -> SettingChange:
-    return SettingChange("jetstream.store_dir", "set", path)
+def _in_turn(heading: str, name: str, *changes: AnyStep) -> tuple[AnyStep, ...]:
+    """Change one node while it is stopped, and wait for it before the next one."""
+    wait = step(f"Wait until {name} is healthy, then continue", WAIT)
+    return (*step(heading, STOP, *changes, PREPARED_START, node=name), *wait)
+
+
+def _set_store_dir(number: str, name: str, path: str, discards: Discard | None = None) -> AnyStep:
+    edit = open_file("nats.config", change=SettingChange("jetstream.store_dir", "set", path))
+    return replace(edit, heading=f"{number}Set jetstream.store_dir to {path}", node=name, discards=discards)
 
 
 def restore_storage(cluster: Cluster, name: str) -> Remedy:
@@ -192,15 +177,6 @@ def use_own_store(node: Node, path: str) -> Remedy:
     """Give a node a store of its own: it gets its streams from the other nodes."""
     return Remedy(
         f"Give {node.name} its own store. It copies its streams from the other nodes",
-        (
-            *step(f"1. Stop {node.name}", STOP, node=node.name),
-            *step(
-                f"2. Set jetstream.store_dir to {path}",
-                open_file("nats.config", change=_store_dir(path)),
-                node=node.name,
-            ),
-            *step(f"3. Start {node.name}", PREPARED_START, node=node.name),
-            *step("4. Wait until the cluster is healthy", WAIT),
-        ),
+        while_stopped((node.name,), _set_store_dir("2. ", node.name, path)),
         Risk.DISRUPTIVE,
     )

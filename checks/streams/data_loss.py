@@ -34,18 +34,18 @@ from symphony_doctor.api import (
     Subject,
     check,
     held_streams,
-    known,
     on_each,
     peer_id,
     plural,
     will_be_clustered,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import held_by, items_of, meta_leader, one_sample, require, retention, timing
 
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.backups import adopt, back_up_and_restore
 from ..remedies.commands import PREPARED_START
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
+from ..remedies.procedures import node_named, stored_replicas
 from ..remedies.replacing import can_replace_others, copy_storage, has_every_replicated, start_in_order
 from ..remedies.replicas import bring_back
 from ..remedies.restoring import is_saved, restore_from_backup
@@ -55,8 +55,8 @@ from ..remedies.stores import move_store, put_back_single_copies, restore_storag
 _MOST_ACCOUNTS = 5
 """Accounts whose directories are searched for."""
 
-_CLOCKS = 2.0
-"""Seconds by which the clocks of two nodes can differ."""
+_CLOCKS = 2 * timing.CLOCK_TOLERANCE
+"""Seconds by which the clocks of two stopped nodes can have differed. They cannot be read."""
 
 _MOST_EVIDENCE = 200
 """Streams that one finding names in its evidence."""
@@ -99,7 +99,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     names = tuple(sorted(at_risk))
     streams = tuple(sorted({key for keys in at_risk.values() for key in keys}))
-    running = tuple(name for name in names if _follows_leader(cluster.node(name)))
+    running = tuple(name for name in names if meta_leader(node_named(cluster, name)))
     when = (
         "within 30 s after the next start, once there is a meta leader"
         if not running
@@ -155,18 +155,11 @@ def _saved(
         if len(own) == 1 and can_run and (places := join_arguments(cluster, primary)) is not None:
             return (keep_one(cluster, primary, (name for name in names if name in foreign), places),)
         if is_new:
-            held_there = {key for name in own for key in held_streams_of(cluster, name)}
+            held_there = held_by(cluster, *own)
             names, streams = own, tuple(key for key in streams if key in held_there)
-    replicated = {
-        StreamKey(each.account, each.name)
-        for node in cluster.nodes
-        if isinstance(node.stream_directories, Seen)
-        for each in node.stream_directories.value
-        if each.config is not None and each.config.num_replicas > 1
-    }
-    if replicated.intersection(streams):
+    if stored_replicas(cluster.nodes).keys() & streams:
         return (adopt(cluster, names, streams),)
-    on_disk = {name: held_streams_of(cluster, name) for name in names}
+    on_disk = {name: held_by(cluster, name) for name in names}
     held = {name: tuple(key for key in streams if key in keys) for name, keys in on_disk.items()}
     # where a stream is on several nodes, it is restored from the one with most of them
     most = sorted(filter(held.get, held), key=lambda name: (-len(held[name]), name))
@@ -175,21 +168,6 @@ def _saved(
         # the doctor can do it without a backup, as `symphony-doctor join` does
         remedy = replace(remedy, action="cluster.join", parameters=(("primary", most[0]),))
     return (remedy,)
-
-
-def held_streams_of(cluster: Cluster, name: str) -> frozenset[StreamKey]:
-    """Return the streams that a node holds."""
-    node = cluster.node(name)
-    return held_streams(node) if node is not None else frozenset()
-
-
-def _follows_leader(node: Node | None) -> bool:
-    return (
-        node is not None
-        and isinstance(node.jetstream, Seen)
-        and node.jetstream.value.meta is not None
-        and bool(node.jetstream.value.meta.leader)
-    )
 
 
 @check(
@@ -373,7 +351,7 @@ def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, tupl
     for node in cluster.nodes:
         if not node.is_up:
             continue
-        logs = node.log.value if isinstance(node.log, Seen) else ()
+        logs = items_of(node.log)
         names = {name for log in logs for name in log.former_names} | {(node.directory or "").rpartition("/")[2]}
         for name in sorted(filter(None, names)):
             if peer_id(name) != prediction.peer(node.name):
@@ -606,7 +584,7 @@ def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart
         replicas = stream.config.num_replicas if stream is not None else len(positions)
         name, newest = max(positions.items(), key=lambda item: (item[1].last_sequence, item[1].written_at))
         # where acknowledgements remove messages, the last one on a disk need not be the last one that arrived
-        is_kept = stream is not None and stream.config.shown.get("retention", "limits").strip('"') == "limits"
+        is_kept = stream is not None and not retention.removes_acknowledged(stream.config)
         lacking = [each for each in positions.values() if _lacks(each, newest, seconds_apart, is_kept=is_kept)]
         if 2 * len(lacking) > replicas > 1:
             expected = f"{key.name} up to {newest.last_sequence}"
@@ -635,7 +613,7 @@ def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_N
     later -= {StreamKey(each.account, each.stream) for each in agreed.assignments}
     for name in ranked[: needed - 1]:
         # a server creates the directory only after a majority has stored the assignment
-        for key in later & held_streams_of(cluster, name):
+        for key in later & held_by(cluster, name):
             yield (
                 name,
                 key,
@@ -665,8 +643,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: the streams are restored, and `nats stream ls -a` lists them.
     """
-    logs, gaps = known(cluster, lambda node: node.log)
-    yield from gaps
+    logs = yield from require(cluster, lambda node: node.log)
     existing = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
     deleted = {
         name: events
@@ -773,8 +750,7 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not server.value.enabled or server.value.meta is not None or will_be_clustered(node, cluster):
             continue
         served = {StreamKey(each.account, each.config.name) for each in server.value.streams}
-        replicated = (each for each in directories.value if each.config is not None and each.config.num_replicas > 1)
-        idle = tuple(sorted({StreamKey(each.account, each.name) for each in replicated} - served))
+        idle = tuple(sorted(stored_replicas((node,)).keys() - served))
         if idle:
             yield Finding(
                 title=f"{node.name} runs without its cluster, and does not serve "

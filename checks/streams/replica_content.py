@@ -19,8 +19,8 @@ from symphony_doctor.api import (
     Subject,
     Vote,
     check,
-    known,
 )
+from symphony_doctor.internal_api import gaps_of
 
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.replicas import rebuild
@@ -62,10 +62,7 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats stream info STREAM` shows every replica current, and `symphony-doctor run` shows no JS016.
     """
-    _, gaps = known(cluster, lambda node: node.jetstream)
-    yield from gaps
-    _, gaps = known(cluster, lambda node: node.health)
-    yield from gaps
+    yield from gaps_of(cluster, Kind.JETSTREAM, Kind.HEALTH)
     copies = Copies(cluster)
     if copies.doubtful:
         names = listing(dict.fromkeys(each.name for each in copies.doubtful))

@@ -16,6 +16,7 @@ from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation, is
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream, StreamState
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.reported import reported_consumers
 
 _SWEPT: Final = 2 * timing.INTEREST_SWEEP
@@ -105,10 +106,7 @@ class Copies:
 
     def cost(self, discards: Iterable[Discard]) -> Cost:
         """Return the messages that are lost if all these copies are discarded."""
-        by_stream: dict[tuple[str, str], list[Discard]] = {}
-        for discard in discards:
-            for key in discard.streams:
-                by_stream.setdefault(key, []).append(discard)
+        by_stream = by_key((key, discard) for discard in discards for key in discard.streams)
         conflicts: list[Conflict] = []
         unknown: list[Stream] = []
         gaining: set[str] = set()
@@ -228,11 +226,9 @@ class Copies:
     @cached_property
     def _ack_floors(self) -> Mapping[tuple[str, str], int]:
         """The sequence up to which all consumers have acknowledged, by account and name of their stream."""
-        floors: dict[tuple[str, str], int] = {}
-        for each in reported_consumers(*self._cluster.nodes):
-            key = each.account, each.stream
-            floors[key] = min(each.acknowledged, floors.get(key, each.acknowledged))
-        return floors
+        consumers = reported_consumers(*self._cluster.nodes)
+        floors = by_key(((each.account, each.stream), each.acknowledged) for each in consumers)
+        return {key: min(each) for key, each in floors.items()}
 
     @cached_property
     def _origins(self) -> frozenset[tuple[str, str]]:

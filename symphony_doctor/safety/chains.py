@@ -13,6 +13,7 @@ from msgspec import Struct
 from symphony_doctor.model.certificate import Chain, Port, PortCertificate, RouteTrust, Signer
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.lookup import items_of
 
 
 class IncompleteChain(Struct, frozen=True):
@@ -61,7 +62,7 @@ def route_trust(node: Node) -> RouteTrust | None:
 
 
 def _chains(node: Node, *, on_routes: bool) -> Iterator[tuple[PortCertificate, Chain]]:
-    every = node.certificates.value if isinstance(node.certificates, Seen) else ()
+    every = items_of(node.certificates)
     for entry in route_certificates(node) if on_routes else (each for each in every if each.port is not Port.ROUTE):
         if isinstance(entry.certificate, Seen) and entry.certificate.value.chain is not None:
             yield entry, entry.certificate.value.chain

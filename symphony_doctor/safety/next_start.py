@@ -12,6 +12,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import ConfigProblem, NatsConfig
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.server import Server
 
 SERVER_NAME: Final = "server_name"
@@ -50,7 +51,7 @@ def cannot_start(node: Node) -> bool:
 def missing_certificates(node: Node) -> tuple[str, ...]:
     """Return the certificate files in the node's directory that nats.config names but that do not exist."""
     directory = node.nats_config.where.rpartition("/")[0]
-    entries = node.certificates.value if isinstance(node.certificates, Seen) else ()
+    entries = items_of(node.certificates)
     return tuple(
         dict.fromkeys(
             entry.where

@@ -10,6 +10,7 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore, UnusedStore
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.reported import is_healthy, reported_streams
 from symphony_doctor.safety.next_start import configured_system_account
@@ -43,9 +44,14 @@ def held_streams(node: Node) -> frozenset[StreamKey]:
     )
 
 
+def held_by(cluster: Cluster, *names: str) -> frozenset[StreamKey]:
+    """Return the streams on the disks of the nodes with these names."""
+    return frozenset(key for node in cluster.nodes if node.name in names for key in held_streams(node))
+
+
 def stream_directories(node: Node) -> frozenset[StreamKey]:
     """Return the streams that have a directory with files in the configured store."""
-    directories = node.stream_directories.value if isinstance(node.stream_directories, Seen) else ()
+    directories = items_of(node.stream_directories)
     return frozenset(StreamKey(each.account, each.name) for each in directories if not each.is_empty)
 
 

@@ -30,6 +30,7 @@ from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.safety.node_store import (
     YOUNG,
     StreamKey,
+    held_by,
     held_streams,
     is_elsewhere,
     is_no_peer,
@@ -121,11 +122,8 @@ class Prediction(WholeCopies):
             for name in every:
                 losses += self._start_losses(name)
         if operation is Operation.START and not self._has_leader:
-            losses += (
-                Loss(name, Danger.EMPTY_MAJORITY, self._held_by(self.holders))
-                for name in every
-                if name in self.empty_majority
-            )
+            for name in (each for each in every if each in self.empty_majority):
+                losses.append(Loss(name, Danger.EMPTY_MAJORITY, tuple(sorted(held_by(self._cluster, *self.holders)))))
             unknown += self._unknown_majority(every)
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             last = self.last_copies(every)
@@ -389,7 +387,3 @@ class Prediction(WholeCopies):
         empty = sum(isinstance(meta, Missing) and meta.is_absence for meta in stores.values())
         if empty + len(unknown) >= self._cluster.majority:
             yield from ((name, unknown[name]) for name in starting if name in unknown)
-
-    def _held_by(self, names: Iterable[str]) -> tuple[StreamKey, ...]:
-        nodes = filter(None, map(self._cluster.node, names))
-        return tuple(sorted({key for node in nodes for key in held_streams(node)}))

@@ -13,7 +13,8 @@ from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Seen
-from symphony_doctor.model.jetstream import Consumer, Stream
+from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.quorum import absent_members, has_gateways, quorum_of
@@ -26,7 +27,7 @@ from symphony_doctor.safety.ledger import Record
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 from symphony_doctor.safety.preflight import Change, Room, Shortage, StreamUse, preflight
-from symphony_doctor.safety.scaling import is_staged, obstacle
+from symphony_doctor.safety.scaling import is_staged, stream_obstacle
 
 TOLERANT: Final = 3
 """The fewest nodes or replicas that keep a quorum when one of them stops."""
@@ -296,8 +297,7 @@ def _running(node: Node) -> tuple[str, ...]:
 def _addresses(others: Iterable[Node], node: Node | None, name: str) -> Iterator[str]:
     """Yield the route addresses that lead to the node, and can lead to no other."""
     for each in others:
-        routes = each.configured_routes.value if isinstance(each.configured_routes, Seen) else ()
-        for route in routes:
+        for route in items_of(each.configured_routes):
             is_own = node is not None and route.targets == (node.name,)
             if is_own or (not route.targets and not route.is_foreign and _is_host(route.address, name)):
                 yield route.address
@@ -332,10 +332,8 @@ class _Streams:
                 for each in self._now.streams.values()
             ),
         )
-        self._consumers: dict[Key, list[Consumer]] = {}
-        for consumer in reported_consumers(*cluster.nodes):
-            if consumer.is_durable:
-                self._consumers.setdefault((consumer.account, consumer.stream), []).append(consumer)
+        durable = (each for each in reported_consumers(*cluster.nodes) if each.is_durable)
+        self._consumers = by_key(((each.account, each.stream), each) for each in durable)
 
     def plan(self, lost: Iterable[OnlyCopy]) -> tuple[StreamPlan, ...] | Refusal:
         """Return the plans of all streams, except those that only a node has that is down."""
@@ -403,17 +401,7 @@ class _Streams:
 
     def _unsafe(self, stream: Stream) -> str:
         """Return why the servers cannot give a stream a new replica safely; empty if they can."""
-        state, settings = stream.state, dict(stream.config.settings)
-        if state is None:
-            return ""
-        config: dict[str, object] = {
-            key: settings[key].strip('"') for key in ("retention", "discard") if key in settings
-        }
-        config |= {key: int(settings[key]) for key in ("max_msgs", "max_bytes") if settings.get(key, "").isdecimal()}
-        counts = {"last_seq": state.last_sequence, "messages": state.messages, "bytes": state.stored_bytes}
-        versions = (each.version for each in self._after.nodes)
-        config["sources"] = stream.config.sources
-        return next(filter(None, (obstacle(config, counts, version) for version in versions)), "")
+        return stream_obstacle(stream, [each.version for each in self._after.nodes])
 
     def _problems(self, plans: dict[Key, StreamPlan]) -> Iterator[str]:
         """Yield a sentence for each stream whose replica on the node has no other place."""

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
+
+from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.retention import number, setting
 
 _STAGED: Final = (2, 15)
 """From this version on, a stream gets its replicas before its consumers do, and stores how far it read its sources."""
@@ -70,3 +73,14 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
                     f"would displace others. Raise {limit}, or let the consumers catch up"
                 )
     return ""
+
+
+def stream_obstacle(stream: Stream, versions: Iterable[str]) -> str:
+    """Return the first ``obstacle`` of a diagnosed stream on some server versions; empty without its state."""
+    if (state := stream.state) is None:
+        return ""
+    config: dict[str, object] = {key: text for key in ("retention", "discard") if (text := setting(stream.config, key))}
+    config |= {key: number(stream.config, key) for key in ("max_msgs", "max_bytes")}
+    config["sources"] = stream.config.sources
+    counts = {"last_seq": state.last_sequence, "messages": state.messages, "bytes": state.stored_bytes}
+    return next(filter(None, (obstacle(config, counts, version) for version in versions)), "")

@@ -9,6 +9,7 @@ from symphony_doctor.model.copies import Copies, Vote
 from symphony_doctor.model.copy_comparison import LASTING, Comparison, Copy, Relation, copy_of
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.jetstream import Replica, Stream
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.retention import led_state
 from symphony_doctor.safety.assignments import Assignments
@@ -26,14 +27,10 @@ class WholeCopies(Assignments):
     @cached_property
     def outvoted(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """Streams of which one node has the only copy, or messages that the leader lacks: a start may delete these."""
-        found: dict[str, list[StreamKey]] = {}
-        for stream in self._cluster.streams:
-            if led_state(stream) is None and (only := self._only_copy(stream)) is not None:
-                found.setdefault(only, []).append(StreamKey(stream.account, stream.name))
-        for name, key, is_certain in self._ahead:
-            if is_certain:
-                found.setdefault(name, []).append(key)
-        return {name: tuple(sorted(streams)) for name, streams in found.items()}
+        leaderless = (each for each in self._cluster.streams if led_state(each) is None)
+        found = [(only, StreamKey(each.account, each.name)) for each in leaderless if (only := self._only_copy(each))]
+        found += ((name, key) for name, key, is_certain in self._ahead if is_certain)
+        return {name: tuple(sorted(streams)) for name, streams in by_key(found).items()}
 
     @cached_property
     def maybe_outvoted(self) -> tuple[StreamKey, ...]:
@@ -63,12 +60,8 @@ class WholeCopies(Assignments):
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """By server, the streams whose copy there has diverged permanently from the copies to keep."""
-        found: dict[str, list[StreamKey]] = {}
-        servers = self._samples.server_names
-        for vote in self._votes:
-            for copy in vote.odd:
-                found.setdefault(servers[copy.node], []).append(StreamKey(vote.stream.account, vote.stream.name))
-        return {name: tuple(streams) for name, streams in found.items()}
+        odd = by_key((self._samples.server_names[copy.node], vote.stream) for vote in self._votes for copy in vote.odd)
+        return {name: tuple(StreamKey(each.account, each.name) for each in streams) for name, streams in odd.items()}
 
     @cached_property
     def _votes(self) -> tuple[Vote, ...]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -17,6 +16,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in, mark_of
 from symphony_doctor.remedies.actions._words import (
     SETTLE,
@@ -25,7 +25,7 @@ from symphony_doctor.remedies.actions._words import (
     missing_parameters,
     running_nodes,
 )
-from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle
+from symphony_doctor.safety.scaling import is_staged, needs_hold, stream_obstacle
 
 _MOST_REPLICAS = 5
 
@@ -78,22 +78,15 @@ def _scaling(
 
 def _effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
     """Return what clients notice while a stream gets replicas, or why these servers cannot add them safely."""
-    settings = dict(stream.config.settings)
-    config: dict[str, Any] = {"sources": stream.config.sources}
-    for key in ("retention", "discard", "max_msgs", "max_bytes"):
-        with suppress(KeyError, ValueError):
-            config[key] = json.loads(settings[key])
-    retention, state = config.get("retention", "limits"), stream.state
+    retention = setting(stream.config, "retention")
     versions = {node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)}
     staged = set(map(is_staged, versions))
     if retention == "interest" and len(staged) > 1:
         return Refusal("an interest stream is scaled safely only if all servers run 2.15 or later, or none does")
-    if state is not None:
-        numbers = {"messages": state.messages, "bytes": state.stored_bytes, "last_seq": state.last_sequence}
-        if reason := next(filter(None, (obstacle(config, numbers, each) for each in sorted(versions))), ""):
-            return Refusal(reason)
+    if reason := stream_obstacle(stream, sorted(versions)):
+        return Refusal(reason)
     effects = []
-    if any(needs_hold(config, each) for each in versions):
+    if any(needs_hold({"retention": retention}, each) for each in versions):
         effects.append("retention is limits until all replicas have the consumers, then interest again")
     if retention == "workqueue" and staged != {False}:
         effects.append("publishers and consumers can wait for about 20 s")
