@@ -282,7 +282,9 @@ def _followers(
         now, before = ({each: copies[each].on(each) for each in (server, led.leader)} for copies in (later, earlier))
         # any removal is allowed, because a scaling can change the retention between two readings
         comparison, copy, leader = Comparison(now, before), now[server], now[led.leader]
-        short = [] if comparison.relation(copy, leader) is Relation.SAME else [server]
+        # a leader that is behind cannot confirm that later messages have replaced the removed ones
+        is_unconfirmed = comparison.lag(leader, copy) and copy.removed > leader.removed
+        short = [server] if is_unconfirmed or comparison.relation(copy, leader) is not Relation.SAME else []
         # a follower that is behind still has messages that the leader has rightly removed
         if comparison.relation(leader, copy) is not Relation.SAME and not comparison.lag(copy, leader):
             short.append(led.leader)

@@ -96,6 +96,12 @@ def test_a_follower_that_is_behind_in_a_bucket_can_be_replaced() -> None:
     assert original_holder(BEFORE, every) == "node1"
 
 
+def test_a_follower_that_is_ahead_but_has_removed_more_replaces_no_other_copy() -> None:
+    every = differences(reading(scaled(leader="node2"), node1=scaled(leader="node2", first=5, messages=103, last=107)))
+    assert {each.server for each in every} == {"node1", "node2"}
+    assert original_holder(BEFORE, every) == ""
+
+
 def test_copies_with_equal_counts_can_each_lack_another_message() -> None:
     now = reading(scaled(messages=99), node2=scaled(messages=99, first=2))
     assert found(now) == [(Kind.MESSAGES, "node2"), (Kind.MESSAGES, "node1")]
