@@ -101,7 +101,7 @@ def command(
     given = login.credentials if wanted.is_any else ()
     frame = open_frame(access, replace(options, credentials=(*options.credentials, *given)), needs_terminal=True)
     start = run_interruptible(survey(_shells((primary, *others), inventory, target, options, replaced), frame))
-    fitting = [each for each in login.credentials if each.account in {start.account, None}]
+    fitting = [each for each in login.credentials if each.account == start.account]
     # a user of the environment comes after one from a seed, because it may only be allowed to read
     found = [*fitting, *given] if given or isinstance(start.user, str) else [start.user]
     if not found and mode is Mode.JOIN:

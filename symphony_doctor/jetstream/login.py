@@ -112,7 +112,7 @@ async def connect(
                 async with asyncio.timeout(seconds):
                     await client.connect(**_options(reachable, login, seconds, own_user))
                     await client.flush()  # the INFO with the user's limit follows the first PONG
-                    if login.made is None and login.account is not None and not own_user:
+                    if login.made is None and login.account is not None:
                         await _check_account(JetStream(client, seconds), login)
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
                 tried.append(f"{endpoint.address}: {_words(client.reason or error)}")
