@@ -13,7 +13,6 @@ from typing import Final, TypeVar
 
 from symphony_doctor.backup.folder import EarlierCopies, OpenFolder
 from symphony_doctor.backup.live_stream import ELECTION, LiveStream, read_stream
-from symphony_doctor.backup.progress import Progress
 from symphony_doctor.backup.save_plan import PlannedStream, SavePlan, is_definition
 from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
 from symphony_doctor.changes.access import RepairAccess
@@ -33,6 +32,7 @@ from symphony_doctor.model.keys import operator_keys
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.words import first_few
 from symphony_doctor.polling import poll
+from symphony_doctor.reports.stream_progress import Progress
 
 T = TypeVar("T")
 

@@ -19,7 +19,6 @@ from symphony_doctor import __version__
 from symphony_doctor.backup import folder as folders
 from symphony_doctor.backup.identity import Encryption, encrypt_identity
 from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node
-from symphony_doctor.backup.progress import Progress
 from symphony_doctor.backup.save_plan import SavePlan, plan_save
 from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_lines, summary, warning_lines
 from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accounts, usable_space
@@ -39,6 +38,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
 

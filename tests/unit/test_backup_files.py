@@ -20,12 +20,12 @@ from symphony_doctor.backup import folder as folders
 from symphony_doctor.backup import saving
 from symphony_doctor.backup.digests import damaged_files
 from symphony_doctor.backup.identity import Encryption, decrypt_identity, encrypt_identity
-from symphony_doctor.backup.progress import Progress
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats import backup_manifest
 from symphony_doctor.formats.backup_manifest import BadBackupError, Omission, SavedIdentity, is_safe_path, safe_name
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, S2_HEAD, TAR, chunks_of, entries_of, flaw_of
+from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.sources.backups import Backup, folders_in, open_backup, whole_backups
 from tests.support.program import call
 from tests.surface import RELEASED
