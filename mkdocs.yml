@@ -63,6 +63,7 @@ nav:
       - Tests of the checks: proofs.md
       - Sources that disagree: development/believed.md
       - Observations on real servers: development/nats-observations.md
+      - The client for changes: development/client.md
       - Guarantees: development/guarantees.md
       - Chaos: development/chaos.md
       - Outages: development/outages.md

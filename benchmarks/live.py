@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks._paired import alternate, milliseconds, print_ratio, ratios
-from symphony_doctor.backup.saving import each_of
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
 
@@ -47,7 +47,7 @@ async def filled(root: Path, accounts: int, streams: int, *, nodes: int = NODES,
             for name in names:
                 lab.add_account(name)
                 await control.push_account(system, lab.keys.users[-1].jwt, expect=nodes)
-        await each_of(names, partial(fill, lab), AT_ONCE)
+        await for_each(partial(fill, lab), names, AT_ONCE)
         await lab.wait_healthy(within=300)
 
     return await Lab.create(root, nodes=nodes, detached=detached, finish=fill_all)

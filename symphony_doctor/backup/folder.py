@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.atomic_files import synchronise
 from symphony_doctor.backup.digests import damage_of
-from symphony_doctor.backup.stream_copy import create, make_directory, write_file
+from symphony_doctor.backup.stream_copy import make_directory, write_file
 from symphony_doctor.formats.backup_manifest import (
     CHECKSUM,
     INCOMPLETE,
@@ -124,35 +124,40 @@ class OpenFolder:
         return replace(stream, meta=meta, archive=archive, is_linked=True)
 
     def finish(self, manifest: Manifest) -> Backup:
-        """Write the manifest, sync everything, and give the folder its final name."""
-        content = write_manifest(manifest)
-        read_manifest(content, checksum_of(content), str(self.path / MANIFEST))
-        wanted = {each.path for each in manifest.files()}
-        with ThreadPoolExecutor(_SYNCING) as pool:
-            list(pool.map(_sync, list(self._without_strays({*wanted, _PROGRESS}))))
-        write_file(self.path, CHECKSUM, checksum_of(content))
-        with create(self.path / MANIFEST) as file:
-            file.write(content)
-        (self.path / _PROGRESS).unlink(missing_ok=True)
-        for each in (self.path / CHECKSUM, self.path / MANIFEST, self.path):
-            _sync(str(each))
+        """Seal the folder, and give it its final name."""
+        seal(self.path, manifest)
         final = self.path.rename(self.path.with_name(self._name + ("" if manifest.is_whole else INCOMPLETE)))
         synchronise(final.parent)
         return Backup(final, manifest)
 
-    def _without_strays(self, wanted: set[str]) -> Iterator[str]:
-        """Remove what an interrupted run has left, such as streams that are deleted now. Yield the other paths."""
-        start = len(str(self.path)) + 1
-        for parent, _, names in os.walk(self.path, topdown=False):
-            paths = [f"{parent}/{name}" for name in names]
-            kept = [each for each in paths if each[start:] in wanted]
-            for each in {*paths} - {*kept}:
-                Path(each).unlink()
-            yield from kept
-            if kept or parent == str(self.path) or any(Path(parent).iterdir()):
-                yield parent
-            else:
-                Path(parent).rmdir()
+
+def seal(folder: Path, manifest: Manifest) -> None:
+    """Make a folder a backup: sync its files, and then write the manifest. Raises ``OSError``."""
+    content = write_manifest(manifest)
+    read_manifest(content, checksum_of(content), str(folder / MANIFEST))
+    wanted = {each.path for each in manifest.files()}
+    with ThreadPoolExecutor(_SYNCING) as pool:
+        list(pool.map(_sync, list(_without_strays(folder, {*wanted, _PROGRESS}))))
+    write_file(folder, CHECKSUM, checksum_of(content))
+    write_file(folder, MANIFEST, content)
+    (folder / _PROGRESS).unlink(missing_ok=True)
+    for each in (folder / CHECKSUM, folder / MANIFEST, folder):
+        _sync(str(each))
+
+
+def _without_strays(folder: Path, wanted: set[str]) -> Iterator[str]:
+    """Remove what an interrupted run has left, such as streams that are deleted now. Yield the other paths."""
+    start = len(str(folder)) + 1
+    for parent, _, names in os.walk(folder, topdown=False):
+        paths = [f"{parent}/{name}" for name in names]
+        kept = [each for each in paths if each[start:] in wanted]
+        for each in {*paths} - {*kept}:
+            Path(each).unlink()
+        yield from kept
+        if kept or parent == str(folder) or any(Path(parent).iterdir()):
+            yield parent
+        else:
+            Path(parent).rmdir()
 
 
 def _sync(path: str) -> None:

@@ -11,9 +11,10 @@ from msgspec import Struct
 from symphony_doctor.formats.backup_manifest import SavedConsumer
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.responses import ConsumerInfo, Page, StreamInfo
+from symphony_doctor.model import timing
 from symphony_doctor.safety.ledger import is_durable
 
-ELECTION: Final = 12.0
+ELECTION: Final = timing.LOST_QUORUM + timing.REPLICATION
 """Seconds to wait for a leader."""
 
 _STATE: Final = ("messages", "bytes", "first_seq", "last_seq", "first_ts", "last_ts")

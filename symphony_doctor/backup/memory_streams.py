@@ -19,8 +19,8 @@ from symphony_doctor.backup.live_stream import LiveStream
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import Entry, entries_of
 from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import RequestFailed, failing_as
-from symphony_doctor.jetstream.scaling import for_each
 from symphony_doctor.polling import now
 
 _REQUESTS: Final = 64

@@ -3,29 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import json
-import os
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.atomic_files import synchronise, write_all, writing
+from symphony_doctor.atomic_files import synchronise
+from symphony_doctor.backup.folder import seal
 from symphony_doctor.backup.restore_plan import Action, StreamStep, is_empty
 from symphony_doctor.backup.saving import usable_space
-from symphony_doctor.backup.stream_copy import save_stream
+from symphony_doctor.backup.stream_copy import save_stream, write_file
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.formats.backup_manifest import (
-    CHECKSUM,
-    MANIFEST,
-    Manifest,
-    SavedFile,
-    SavedStream,
-    checksum_of,
-    write_manifest,
-)
+from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import close_stream, for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.jetstream.errors import RequestFailed
@@ -104,30 +95,15 @@ async def save_replaced(client: JetStream, origin: Manifest, saved: SavedStream,
             )
         copy = await save_stream(client, saved.account, saved.name, folder, "stream")
         copy = replace(copy, config=reopened(copy.config))
-        await asyncio.to_thread(_sync, folder, copy)
         if copy.meta is not None:
             head = json.loads((folder / copy.meta.path).read_bytes())
             content = json.dumps({**head, "config": copy.config}, indent=2).encode()
-            _write(folder / copy.meta.path, content)
-            copy = replace(copy, meta=SavedFile(copy.meta.path, len(content), hashlib.sha256(content).hexdigest()))
+            copy = replace(copy, meta=write_file(folder, copy.meta.path, content))
         accounts = tuple(replace(each, jwt=None) for each in origin.accounts if each.id == saved.account)
         manifest = replace(origin, started_at=began, finished_at=datetime.now(UTC), accounts=accounts, streams=(copy,))
-        content = write_manifest(replace(manifest, identity=None, missing=(), warnings=(), nodes=()))
-        _write(folder / CHECKSUM, checksum_of(content))
-        _write(folder / MANIFEST, content)
+        await asyncio.to_thread(seal, folder, replace(manifest, identity=None, missing=(), warnings=(), nodes=()))
+        for directory in (folder.parent, folder.parent.parent):
+            synchronise(directory)
     except OSError as error:
         raise RequestFailed(f"cannot save the existing stream to {folder}: {reason_of(error)}") from None
     return copy
-
-
-def _sync(folder: Path, copy: SavedStream) -> None:
-    for each in copy.files:
-        with (folder / each.path).open("rb") as file:
-            os.fsync(file.fileno())
-    for directory in (folder.parent, folder.parent.parent):
-        synchronise(directory)
-
-
-def _write(path: Path, content: bytes) -> None:
-    with writing(path) as handle:
-        write_all(handle, content)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import Final
 
@@ -25,19 +26,20 @@ from symphony_doctor.backup.restore_plan import (
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, reopen, save_replaced
 from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
-from symphony_doctor.backup.saving import each_of
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import JournalError
+from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_replacing
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.ledger import Ledger, Servers
 from symphony_doctor.jetstream.resolvers import push, read_copies
-from symphony_doctor.jetstream.scaling import for_each
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.ledger import Kind, Record, settings_changed
 from symphony_doctor.sources.backups import Backup
 
@@ -71,7 +73,7 @@ class Result(Struct):
 
 
 class Restore(Struct):
-    """One execution of a plan. ``cluster`` has the accounts of the plan. ``advance`` gets bytes and streams."""
+    """One execution of a plan. ``cluster`` has the accounts of the plan."""
 
     backup: Backup
     plan: RestorePlan
@@ -79,7 +81,7 @@ class Restore(Struct):
     clients: AccountClients
     system: JetStream
     recorder: Recorder
-    advance: Callable[[int, int], None]
+    progress: Progress
     begun: set[Key]
     """the streams whose upload this or an earlier call has begun"""
     result: Result = field(default_factory=Result)
@@ -101,7 +103,7 @@ class Restore(Struct):
         )
         title = f"Restore the backup {self.backup.folder.name}"
         self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
-        await each_of([each for each in plan.accounts if each.action.changes], self._push, _ACCOUNTS_AT_ONCE)
+        await for_each(self._push, [each for each in plan.accounts if each.action.changes], _ACCOUNTS_AT_ONCE)
         held_back: set[Key] = set()
         for follower in plan.followers:
             held_back |= await self._prepare(follower)
@@ -115,7 +117,7 @@ class Restore(Struct):
             return (key[0] for each in by_account[account] for key in self._index.origins(account, each.saved.config))
 
         for wave in in_waves(by_account, exporters):
-            await each_of([by_account[each] for each in wave], self._account, _ACCOUNTS_AT_ONCE)
+            await for_each(self._account, [by_account[each] for each in wave], _ACCOUNTS_AT_ONCE)
         phase = journals.FAILED if self.result.failed else journals.DONE
         self.recorder.write(restore_history.RESTORE, title, phase=phase)
         return self.result
@@ -193,13 +195,7 @@ class Restore(Struct):
             if not left or client.is_closed:
                 return
             taken = await self._take_stock(client, account, left)
-            loaded = [
-                each
-                for each in await asyncio.gather(
-                    *(self._load(client, left, name, is_taken=name in taken) for name in [*left])
-                )
-                if each
-            ]
+            loaded = [each for each in await for_each(partial(self._load, client, left, taken), left) if each]
             if not loaded:
                 continue
             differences = await ledger.compare(Record(account, tuple(each.expected for each in loaded)), {})
@@ -253,9 +249,7 @@ class Restore(Struct):
             restore_history.STREAM, title, words=words, account=account, stream=name, complete=loaded.at
         )
 
-    async def _load(
-        self, client: JetStream, left: dict[str, StreamStep], name: str, *, is_taken: bool
-    ) -> Loaded | None:
+    async def _load(self, client: JetStream, left: dict[str, StreamStep], taken: set[str], name: str) -> Loaded | None:
         """Restore one stream, closed. After a failure that would repeat, remove it from ``left``."""
         step, label = left[name], self.plan.label(left[name].saved.key)
 
@@ -266,13 +260,12 @@ class Restore(Struct):
             self.result.copies.setdefault(step.saved.key, []).append(str(folder))
             return copy.last_seq
 
-        loader = Loader(
-            client.for_new_streams(), self.backup, self.plan.version, lambda size: self.advance(size, 0), self._sourced
-        )
+        advance = partial(self.progress.advance, step.saved.key, size=upload_size(step.saved))
+        loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance, self._sourced)
         try:
             async with self._large if step.saved.bytes > _LARGE else self._streams:
                 # the server checks the limits before the name, and would count the existing stream too
-                if is_taken:
+                if name in taken:
                     await make_way(client, step, save)
                     self._begin([step.saved.key])
                 return await loader.load(step.saved, step.replicas, lambda: make_way(client, step, save))
@@ -300,7 +293,7 @@ class Restore(Struct):
             notes.append(f"the server has changed its settings {', '.join(changed)}")
         self.result.failed.pop(label, None)
         self.result.restored[saved.key], self._last[saved.key] = loaded.messages, loaded.last
-        self.advance(0, 1)
+        self.progress.end(saved.key, upload_size(saved))
         if starts:
             kept = [loaded.config["sources"][at]["name"] for at in starts]
             with suppress(RequestFailed):
@@ -325,6 +318,11 @@ class Restore(Struct):
             if copied and not sources[at].get("consumer") and not (origins and others.issuperset(origins)):
                 starts[at] = 1 + min(copied, max((self._last.get(key, copied) for key in origins), default=copied))
         return starts
+
+
+def upload_size(saved: SavedStream) -> int:
+    """Return the bytes that the restore of a stream sends."""
+    return saved.archive.size if saved.archive else 0
 
 
 def _batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, Final
 
 from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.responses import Config
-from symphony_doctor.jetstream.scaling import for_each
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.polling import poll
 

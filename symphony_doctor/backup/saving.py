@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from symphony_doctor.backup.folder import EarlierCopies, OpenFolder
 from symphony_doctor.backup.live_stream import ELECTION, LiveStream, read_stream
@@ -23,6 +22,7 @@ from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, Save
 from symphony_doctor.formats.nats.jwt_change import issued_at, trusted_jwts
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import has_own_subjects, restoring
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import Code, RequestFailed
 from symphony_doctor.jetstream.resolvers import look_up
 from symphony_doctor.model.action import Access, RepairRefused
@@ -33,8 +33,6 @@ from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.words import first_few
 from symphony_doctor.polling import poll
 from symphony_doctor.reports.stream_progress import Progress
-
-T = TypeVar("T")
 
 SUBJECTS: Final = (
     *(f"$JS.API.STREAM.{each}" for each in ("NAMES", "INFO.*", "SNAPSHOT.*", "MSG.GET.*")),
@@ -68,22 +66,6 @@ def usable_space(directory: Path) -> int:
     return max(0, usage.free - min(_RESERVE, usage.total // 20))
 
 
-async def each_of(items: Iterable[T], work: Callable[[T], Awaitable[None]], workers: int) -> None:
-    """Work on several items at a time. The first error cancels the others, and is raised when they have ended."""
-    left = iter(items)
-
-    async def worker() -> None:
-        for item in left:
-            await work(item)
-
-    try:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(workers):
-                group.create_task(worker())
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
-
-
 async def save_accounts(
     system: JetStream, cluster: Cluster, access: RepairAccess, root: Path
 ) -> tuple[list[SavedAccount], list[Omission]]:
@@ -114,7 +96,7 @@ async def save_accounts(
         if len(held) < servers:
             missing.append(Omission(key, "", "no server returned the JWT of the account"))
 
-    await each_of(keys, save, _STREAMS)
+    await for_each(save, keys, _STREAMS)
     return sorted(saved, key=lambda each: each.id), missing
 
 
@@ -139,7 +121,7 @@ class StreamSaver:
             for phase in {each.phase for each in streams.values()} or {0}:
                 phases[phase].append(account)
         for phase in sorted(phases):
-            await each_of(phases[phase], partial(self._account, phase), _ACCOUNTS)
+            await for_each(partial(self._account, phase), phases[phase], _ACCOUNTS)
 
     async def _account(self, phase: int, account: str) -> None:
         planned = self._plan.accounts[account]
@@ -193,7 +175,7 @@ class StreamSaver:
             self._progress.end((account, name), size)
 
         for depth in sorted(levels):
-            await each_of(levels[depth], save, min(_STREAMS, len(levels[depth])))
+            await for_each(save, levels[depth], _STREAMS)
             # origins wait for the next attempt of their mirrors
             if failures and not is_last:
                 break

@@ -6,7 +6,6 @@ never a condition: what cannot be moved is counted, and nothing is raised.
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -16,9 +15,9 @@ from msgspec import Struct
 
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.leadership import META_SUBJECTS, move_leader
-from symphony_doctor.jetstream.scaling import AT_ONCE, for_each
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
@@ -129,18 +128,17 @@ async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Le
     for lead in leads:
         by_account.setdefault(lead.account, []).append(lead)
     usable = {key: own for key, own in by_account.items() if keys.repair_access.can(key, cluster)}
-    turns = asyncio.Semaphore(_ACCOUNTS_AT_ONCE)
     led = Counter(each.state.leader for each in cluster.streams if each.state is not None)
 
     async def of_account(own: Sequence[Lead]) -> int:
         access = Access(own[0].account, _SUBJECTS if own[-1].stream else META_SUBJECTS)
         with suppress(*FAILURES):
-            async with turns, clients.client(access) as client:
+            async with clients.client(access) as client:
                 return await _move_all(client, own, led)
         return 0
 
     async with keys.clients(cluster) as clients:
-        moved = sum(await asyncio.gather(*(of_account(each) for each in usable.values() if each[-1].stream)))
+        moved = sum(await for_each(of_account, (it for it in usable.values() if it[-1].stream), _ACCOUNTS_AT_ONCE))
         moved += sum([await of_account(each) for each in usable.values() if not each[-1].stream])
     tried = sum(map(len, usable.values()))
     return Moved(moved, sum(map(len, by_account.values())) - tried, tried - moved)

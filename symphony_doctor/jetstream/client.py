@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.jetstream.connection import WINDOW, Connection, server_reason
+from symphony_doctor.jetstream.connection import WINDOW, Connection
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain, ignoring
 from symphony_doctor.jetstream.responses import Config, ConsumerInfo, Message, Page, Replicated, StreamInfo
 from symphony_doctor.model import timing
@@ -55,8 +55,6 @@ def encode(body: object) -> bytes:
 
 def decode(raw: bytes, kind: type[T], subject: str = "") -> T:
     """Return a response as ``kind``. Raises ``RequestFailed`` with the server's reason if it is an error."""
-    if raw.startswith(b"-ERR"):
-        raise RequestFailed(server_reason(raw.decode("utf-8", "replace")), None, subject)
     try:
         if error := msgspec.json.decode(raw or b"{}", type=_Response).error:
             code = error.err_code or error.code

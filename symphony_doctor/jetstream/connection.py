@@ -52,7 +52,10 @@ class Connection(Struct, frozen=True):
     ) -> bytes:
         """Send one request, and return the response."""
         with self._translated(subject):
-            return (await self.nats.request(subject, payload, seconds or self.seconds, headers=headers or None)).data
+            reply = await self.nats.request(subject, payload, seconds or self.seconds, headers=headers or None)
+        if reply.data.startswith(b"-ERR"):
+            raise RequestFailed(server_reason(reply.data.decode("utf-8", "replace")), None, subject)
+        return reply.data
 
     async def publish(self, subject: str, payload: bytes = b"", reply: str = "") -> None:
         """Send a message, and wait for nothing."""

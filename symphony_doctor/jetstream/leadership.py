@@ -7,11 +7,12 @@ from typing import Final
 from symphony_doctor.jetstream.client import PATIENCE, JetStream, until
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, ignoring
 from symphony_doctor.jetstream.responses import Jsz
+from symphony_doctor.model import timing
 from symphony_doctor.polling import now
 
 META_SUBJECTS: Final = (_META_STEP_DOWN := "$JS.API.META.LEADER.STEPDOWN", _JSZ := "$SYS.REQ.SERVER.PING.JSZ")
 
-_STALE: Final = 2.0
+_STALE: Final = timing.REPLICATION
 """Seconds for which a server may still name a leader that has stepped down."""
 
 

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import PATIENCE, JetStream
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.leadership import move_leader, step_down
 from symphony_doctor.jetstream.responses import AccountDetail, StreamInfo
@@ -89,7 +90,7 @@ async def take_record(
 
     With ``servers``, the record also lists the servers that are already full.
     """
-    copies = await scaling.for_each(partial(record_stream, account), streams)
+    copies = await for_each(partial(record_stream, account), streams)
     return Record(key, tuple(copies), await read_full(account, servers))
 
 
@@ -138,7 +139,7 @@ class Ledger(Struct, frozen=True):
                 self.tell(f"stream {before.name} was not repaired: {error}")
                 return True
 
-        return await self.compare(record, replicas) if any(await scaling.for_each(mend, streams)) else found
+        return await self.compare(record, replicas) if any(await for_each(mend, streams)) else found
 
     async def compare(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
         """Return the differences that persist after the replicas had time to catch up. Changes nothing."""
@@ -205,7 +206,7 @@ class Ledger(Struct, frozen=True):
                     copy = await record_stream(self.account, name, patience=0)
                     copies[name] = {copy.leader: copy} if copy.leader else {}
 
-        await scaling.for_each(ask_leader, names - copies.keys())
+        await for_each(ask_leader, names - copies.keys())
         return Reading(copies, frozenset(absent), has_followers=self.servers is not None)
 
     async def _mend(

@@ -70,11 +70,11 @@ class _Client(Client):
                 raise RequestFailed("permissions violation for this user", None, subject) from None
             raise
 
-    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:  # noqa: FBT001, FBT002
+    def _process_info(self, info: dict[str, Any], *more: Any, **options: Any) -> Any:  # noqa: ANN401
         # only a later INFO has the limits of the account and the user (client.go, generateClientInfoJSON)
         if info.get("max_payload", -1) >= 0:
             self._max_payload = info["max_payload"]
-        await super()._process_info(info, initial_connection)
+        return super()._process_info(info, *more, **options)  # not a coroutine in older versions
 
     async def _process_err(self, err_msg: str) -> None:
         if PERMISSIONS_ERR in err_msg:
@@ -111,7 +111,7 @@ async def connect(
             try:
                 async with asyncio.timeout(seconds):
                     await client.connect(**_options(reachable, login, seconds, own_user))
-                    await client.flush()  # the INFO with the user's limit follows the first PONG
+                    await client.flush(int(seconds) + 1)  # the INFO with the user's limit follows the first PONG
                     if login.made is None and login.account is not None:
                         await _check_account(JetStream(client, seconds), login)
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:

@@ -4,7 +4,7 @@
 
 ``client`` is a user of the stream's account that may publish to ``subjects("ORDERS")``. The call returns when all
 replicas are current. After an interruption, call it again to continue; with nothing to do it sends one request. Streams
-can be scaled concurrently, ``AT_ONCE`` at a time. Compare them with the ledger afterwards.
+can be scaled concurrently. Compare them with the ledger afterwards.
 
 Some streams need more than one STREAM.UPDATE. They carry a mark in their metadata until all is done:
 
@@ -20,10 +20,8 @@ STREAM.UPDATE resets omitted settings, so the whole configuration is read before
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import asdict
 
@@ -38,12 +36,6 @@ from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import followed
 from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, obstacle, stages
 
-T = TypeVar("T")
-U = TypeVar("U")
-
-AT_ONCE: Final = 64
-"""Streams that are scaled concurrently. Elections take most of the time; 128 are only a tenth faster."""
-
 SETTLE: Final = 60.0
 """Seconds in which an empty stream must have its replicas."""
 
@@ -51,10 +43,10 @@ _BYTES_PER_SECOND: Final = 2_000_000
 _MESSAGES_PER_SECOND: Final = 2_000
 """The slowest catch-up rate that the timeouts allow for."""
 
-_SILENT: Final = 4.0
-"""Seconds without contact after which a stream has lost its origin. A heartbeat comes every second."""
+_SILENT: Final = timing.SOURCE_CONTACT + timing.SOURCE_HEARTBEAT
+"""Seconds without contact after which a stream has lost its origin."""
 
-_RESUME: Final = 12.0
+_RESUME: Final = timing.SOURCE_STALLED + 2 * timing.SOURCE_HEARTBEAT
 """Seconds within which a new leader must reconnect to its origins."""
 
 _IDLE: Final = 2.0
@@ -69,19 +61,6 @@ def subjects(stream: str) -> tuple[str, ...]:
     return tuple(f"$JS.API.{verb}.{stream}" for verb in verbs) + tuple(
         f"$JS.API.CONSUMER.{verb}.{stream}.*" for verb in ("INFO", "CREATE")
     )
-
-
-async def for_each(work: Callable[[T], Awaitable[U]], items: Iterable[T]) -> list[U]:
-    """Work on ``AT_ONCE`` items at a time. The first error is raised when all have ended."""
-    turns = asyncio.Semaphore(AT_ONCE)
-
-    async def one(item: T) -> U:
-        async with turns:
-            return await work(item)
-
-    tasks = [asyncio.create_task(one(each)) for each in items]
-    await asyncio.gather(*tasks, return_exceptions=True)
-    return [each.result() for each in tasks]
 
 
 async def scale(
@@ -249,13 +228,18 @@ async def settle_consumers(account: JetStream, info: StreamInfo) -> None:
         raise RepairFailed(f"not all replicas of the consumers of stream {stream} are current after {SETTLE:g} s")
 
 
+def time_to_copy(size: int, messages: int) -> float:
+    """Return the seconds in which a server must have stored a copy of a stream."""
+    return SETTLE + size / _BYTES_PER_SECOND + messages / _MESSAGES_PER_SECOND
+
+
 async def settle(
     account: JetStream, info: StreamInfo, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True
 ) -> StreamInfo:
     """Wait until a stream has ``replicas`` current replicas. The default timeout grows with the stream's size."""
     if is_fresh and info.is_settled(replicas):
         return info
-    seconds = seconds or SETTLE + info.state.bytes / _BYTES_PER_SECOND + info.state.messages / _MESSAGES_PER_SECOND
+    seconds = seconds or time_to_copy(info.state.bytes, info.state.messages)
     async for _ in poll(seconds):
         with ignoring(*TEMPORARY):
             info = await account.stream(info.name, patience=0)

@@ -17,6 +17,7 @@ from symphony_doctor.atomic_files import write_all, writing
 from symphony_doctor.jetstream.client import PATIENCE, JetStream, retry
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, TEMPORARY, Code, RequestFailed, failing_as
 from symphony_doctor.jetstream.responses import Config, StreamInfo
+from symphony_doctor.jetstream.scaling import time_to_copy
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.backups import reason_of
 
@@ -90,7 +91,8 @@ async def upload(
         while part := archive.read(min(_PART, client.max_payload)):
             await client.deliver(target, object, part)
             advance(len(part))
-        return await replace(client, seconds=_RESTORED).deliver(target, StreamInfo, b"")
+        seconds = min(_RESTORED, time_to_copy(head.state.get("bytes") or 0, head.state.get("messages") or 0))
+        return await replace(client, seconds=seconds).deliver(target, StreamInfo, b"")
 
 
 async def back_up(client: JetStream, stream: StreamInfo, path: Path) -> None:

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import close_stream, closed, is_closed
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.scaling import for_each
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, ServerState, StreamRecord
 from symphony_doctor.jetstream.snapshots import back_up, last_sequence, restore
 from symphony_doctor.model.cluster import Cluster

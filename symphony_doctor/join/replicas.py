@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.concurrency import AT_ONCE
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.record import JoinRecord
@@ -84,7 +85,7 @@ class Replication:
 
     def __init__(self, site: Site) -> None:
         self._site = site
-        self._turns = asyncio.Semaphore(scaling.AT_ONCE)
+        self._turns = asyncio.Semaphore(AT_ONCE)
         self._failed = False
         self.limited: dict[str, list[str]] = {}
         self.compared: set[tuple[str, str]] = set()

@@ -8,6 +8,7 @@ from typing import Final
 
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.concurrency import AT_ONCE
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord, read_state, read_streams
@@ -118,7 +119,7 @@ async def _concentrate(site: Site, system: JetStream) -> None:
     for (_, stream), reason in without_room(await site.room(), away, count).items():
         raise JoinFailed(f"stream {stream} is not on {name}, and cannot get a replica there. {reason}")
     site.tell(f"Moving {len(streams)} streams to {name} alone")
-    turns = asyncio.Semaphore(scaling.AT_ONCE)
+    turns = asyncio.Semaphore(AT_ONCE)
 
     async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
         ledger = ledger_of(client, system, count, site.tell)

@@ -21,7 +21,7 @@ from symphony_doctor.changes.journal import Entry, StepRecord
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.scaling import AT_ONCE
+from symphony_doctor.jetstream.concurrency import AT_ONCE
 from symphony_doctor.model.action import (
     PROCEDURE,
     Access,

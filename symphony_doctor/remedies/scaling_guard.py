@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.jetstream import scaling
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, record_stream
 from symphony_doctor.model.action import RepairFailed, RepairRefused
@@ -68,7 +69,7 @@ class ScalingGuard:
         found = await self.ledger.verify(self._record_of(changed), self._replicas)
         audits = {each.name: self._audit_of(_concerning(found, each.name)) for each in changed}
         if found and rolls_back:
-            results = await scaling.for_each(lambda it: self._roll_back(it, _concerning(found, it.name)), changed)
+            results = await for_each(lambda it: self._roll_back(it, _concerning(found, it.name)), changed)
             back = [each for each, is_back in zip(changed, results, strict=True) if is_back]
             left = await self.ledger.compare(self._record_of(back), {}) if back else []
             for each in back:

@@ -7,7 +7,6 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -27,7 +26,7 @@ from symphony_doctor.backup.restore_plan import (
     select,
     with_pushed,
 )
-from symphony_doctor.backup.restore_run import LOGIN_LASTS, Restore
+from symphony_doctor.backup.restore_run import LOGIN_LASTS, Restore, upload_size
 from symphony_doctor.backup.restore_text import document, plan_lines, result_lines
 from symphony_doctor.changes.access import endpoints_of
 from symphony_doctor.changes.dialogue import Dialogue
@@ -50,12 +49,9 @@ from symphony_doctor.model.command import confirmation, shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import has_seed, trusted_signers
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import plural
 from symphony_doctor.polling import poll
+from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.sources.backups import Backup, whole_backups
-
-_REPORT_EVERY: Final = 5.0
-_ESTIMATE_FROM: Final = 0.02
 
 
 def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
@@ -156,10 +152,11 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
             async with frame.change(nodes=()):
                 situation = await _situation(backup, jwts, frame)
                 plan = _confirmed_part(plan, make_plan(situation, selection), dialogue)
-                future, progress = with_pushed(frame.cluster, plan.accounts), _Progress(plan, dialogue.warn)
-                begun = set(situation.history.begun)
+                sizes = [upload_size(each.saved) for each in plan.streams if each.action.changes]
+                progress = Progress(len(sizes), sum(sizes), tell=dialogue.warn)
+                future, begun = with_pushed(frame.cluster, plan.accounts), set(situation.history.begun)
                 async with _system(frame) as system, frame.keys.clients(future, LOGIN_LASTS) as clients:
-                    run = Restore(backup, plan, future, clients, system, recorder, progress.advance, begun)
+                    run = Restore(backup, plan, future, clients, system, recorder, progress, begun)
                     result = await run.carry_out()
             dialogue.show(result_lines(plan, result))
         except (Declined, Outdated) as error:
@@ -204,28 +201,6 @@ def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
         if answer == word:
             confirmed.add(word)
     return frozenset(confirmed)
-
-
-class _Progress:
-    """Counts of a restore, reported every few seconds with an estimate."""
-
-    def __init__(self, plan: RestorePlan, tell: Callable[[str], None]) -> None:
-        wanted = [each.saved for each in plan.streams if each.action.changes]
-        self._all = max(1, sum(each.archive.size for each in wanted if each.archive)), len(wanted)
-        self._tell = tell
-        self._bytes = self._streams = 0
-        self._began = self._told = time.monotonic()
-
-    def advance(self, size: int, streams: int) -> None:
-        """Count bytes that were sent, and streams that were opened."""
-        self._bytes, self._streams, now = self._bytes + size, self._streams + streams, time.monotonic()
-        if now - self._told < _REPORT_EVERY:
-            return
-        self._told, (total, count) = now, self._all
-        # opening a stream takes about as long as sending a megabyte
-        share = (min(self._bytes, total) + self._streams * 2**20) / (total + count * 2**20)
-        left = f"; about {(now - self._began) * (1 - share) / share:,.0f} s left" if share > _ESTIMATE_FROM else ""
-        self._tell(f"{self._streams} of {plural(count, 'stream')}, {size_words(self._bytes)}{left}")
 
 
 async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShell, frame: Frame) -> int:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.temporary_keys import AccountClients, TemporaryKeys
 from symphony_doctor.jetstream import evacuation, ledger, scaling
+from symphony_doctor.jetstream.concurrency import AT_ONCE
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, Servers
 from symphony_doctor.model import timing
@@ -136,7 +137,7 @@ class StreamWork(Struct, frozen=True):
     async def _by_stream(
         self, streams: Iterable[StreamPlan], work: Callable[[Ledger, StreamPlan], Awaitable[None]]
     ) -> None:
-        turns = asyncio.Semaphore(scaling.AT_ONCE)
+        turns = asyncio.Semaphore(AT_ONCE)
 
         async def one(book: Ledger, plan: StreamPlan) -> None:
             async with turns:

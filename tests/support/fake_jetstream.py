@@ -116,7 +116,7 @@ class FakeServers:
     def create(self, messages=(), **settings):
         self.stream = Stream(self.version, {**CONFIG, **settings}, messages, {"reader": [READER, 2]})
 
-    async def connect(self, **_):
+    async def connect(self, *_, **__):
         pass
 
     flush = close = connect

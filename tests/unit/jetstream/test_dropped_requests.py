@@ -145,7 +145,7 @@ def replaced_messages(journal):
 
 
 @pytest.mark.parametrize("loss", LOSSES)
-@pytest.mark.parametrize("case", ["new", "replacing", "replacing, and a client declares it"])
+@pytest.mark.parametrize("case", ["new", "replacing", pytest.param("a client declares it", marks=pytest.mark.thorough)])
 def test_a_restore(for_every_request, case, loss):
     existing = [] if case == "new" else ["old1", "old2"]
 
