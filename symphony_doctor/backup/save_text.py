@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
@@ -14,7 +13,7 @@ from symphony_doctor.backup.save_plan import NO_ACCESS, SavePlan
 from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import cut_middle, first_few, plural
+from symphony_doctor.model.words import cut_middle, first_few, plural, wrap
 from symphony_doctor.sources.backups import Backup
 
 _MOST: Final = 8
@@ -99,14 +98,7 @@ def _totals(backup: Backup) -> str:
 
 
 def _wrapped(text: str, indent: str = "") -> list[str]:
-    return textwrap.wrap(
-        text,
-        _WIDTH,
-        initial_indent=indent,
-        subsequent_indent=f"{indent}  ",
-        break_long_words=False,
-        break_on_hyphens=False,
-    )
+    return wrap(text, _WIDTH, indent, f"{indent}  ")
 
 
 def warning_lines(warnings: Iterable[str]) -> Iterator[str]:

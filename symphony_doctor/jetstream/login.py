@@ -21,7 +21,8 @@ from symphony_doctor.jetstream.connection import RESPONSE, server_reason
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.sources.deadline import Deadline, describe_connection_error, format_address
+from symphony_doctor.model.names import format_address
+from symphony_doctor.sources.deadline import Deadline, describe_connection_error
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo

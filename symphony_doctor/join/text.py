@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -11,7 +10,7 @@ from symphony_doctor.join.memory import NamedLoss, obstacle, volatile
 from symphony_doctor.join.site import with_own_data
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import first_few
+from symphony_doctor.model.words import first_few, wrap
 
 if TYPE_CHECKING:
     from symphony_doctor.join.plan import JoinPlan
@@ -121,6 +120,4 @@ def loss_lines(losses: Iterable[NamedLoss]) -> Iterator[str]:
 
 def wrapped(text: str, indent: str = "") -> list[str]:
     """Break a paragraph at 78 columns."""
-    return textwrap.wrap(
-        text, _WIDTH, initial_indent=indent, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False
-    )
+    return wrap(text, _WIDTH, indent, indent)

@@ -12,6 +12,7 @@ from symphony_doctor.model.certificate import CertificateFile, ClientTls, RouteT
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.identity import Flaw, Located, Preloaded, SeedReference, Token
+from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import Oidc
 
 T = TypeVar("T")
@@ -136,7 +137,7 @@ class RouteAddress(Struct, frozen=True):
     @property
     def address(self) -> str:
         """Return ``host:port``."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return format_address(self.host, self.port)
 
 
 class ClusterBlock(Struct, frozen=True):

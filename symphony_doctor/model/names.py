@@ -13,3 +13,8 @@ def is_account_key(name: str) -> bool:
 def is_address(host: str) -> bool:
     """Return whether a host is an IP address, and not a name."""
     return ":" in host or host.replace(".", "").isdigit()
+
+
+def format_address(host: str, port: int) -> str:
+    """Return ``host:port``, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

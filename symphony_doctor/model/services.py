@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from symphony_doctor.model.evidence import Evidence, Missing
+from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import Greeting
 
 
@@ -34,7 +35,7 @@ class AdvertisedAddress(Struct, frozen=True):
     @property
     def address(self) -> str:
         """Return ``host:port``."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return format_address(self.host, self.port)
 
 
 class Ui(Struct, frozen=True):

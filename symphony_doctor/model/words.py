@@ -28,3 +28,10 @@ def cut_middle(text: str, most: int = 24) -> str:
         return text
     tail = min(4, (most - 1) // 2)
     return f"{text[: min(6, most - 1 - tail)]}…{text[len(text) - tail :]}"
+
+
+def wrap(text: str, width: int, first: str = "", indent: str = "") -> list[str]:
+    """Break a paragraph only at spaces, so that names stay whole. Lines begin with ``first``, then with ``indent``."""
+    import textwrap  # noqa: PLC0415 - a diagnosis does not need it
+
+    return textwrap.TextWrapper(width, first, indent, break_long_words=False, break_on_hyphens=False).wrap(text)

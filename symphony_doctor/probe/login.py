@@ -16,12 +16,13 @@ from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.client_path import Endpoint, PathSource, Protocol, Stage
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.names import format_address
 from symphony_doctor.model.probe import ProbeClient, ProbeStep
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.probe.client import Client, StepError, is_limit_of_user
 from symphony_doctor.sources.channel import Channel, PathError
 from symphony_doctor.sources.client_paths import is_valid_everywhere, public_context
-from symphony_doctor.sources.deadline import Deadline, format_address
+from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.host.proxy_processes import served_here
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from importlib import import_module
 from types import MappingProxyType
 from typing import Final, Protocol
 
@@ -32,73 +33,29 @@ class Renderer(Protocol):
         """Return the document, with a line feed at its end."""
 
 
-def _terminal(
-    report: Report, *, verbosity: int = 0, width: int = WIDTH, color: bool = False, **_options: object
-) -> str:
-    from symphony_doctor.reports.text.screen import to_screen  # noqa: PLC0415 - only the format that is wanted
+def _renderer(function: str, *used: str) -> Renderer:
+    """Return a renderer that imports ``MODULE:FUNCTION`` of this package, and passes on the ``used`` options."""
+    module, _, name = function.partition(":")
 
-    return to_screen(report, width=width, color=color, verbosity=verbosity)
+    def render(report: Report, **options: object) -> str:
+        given = {key: value for key, value in options.items() if key in used}
+        document: str = getattr(import_module(f"{__name__}.{module}"), name)(report, **given)
+        return document
 
-
-def _json(report: Report, **_options: object) -> str:
-    from symphony_doctor.reports.json_v1 import to_json  # noqa: PLC0415 - only the format that is wanted
-
-    return to_json(report)
-
-
-def _html(report: Report, **_options: object) -> str:
-    from symphony_doctor.reports.html.page import to_html  # noqa: PLC0415
-
-    return to_html(report)
-
-
-def _junit(report: Report, **_options: object) -> str:
-    from symphony_doctor.reports.junit import to_junit  # noqa: PLC0415
-
-    return to_junit(report)
-
-
-def _sarif(report: Report, **_options: object) -> str:
-    from symphony_doctor.reports.sarif import to_sarif  # noqa: PLC0415
-
-    return to_sarif(report)
-
-
-def _prometheus(report: Report, **_options: object) -> str:
-    from symphony_doctor.reports.prometheus import to_prometheus  # noqa: PLC0415
-
-    return to_prometheus(report)
-
-
-def _nagios(report: Report, **_options: object) -> str:
-    from symphony_doctor.reports.nagios import to_nagios  # noqa: PLC0415
-
-    return to_nagios(report)
-
-
-def _markdown(report: Report, *, verbosity: int = 0, **_options: object) -> str:
-    from symphony_doctor.reports.markdown import to_markdown  # noqa: PLC0415
-
-    return to_markdown(report, verbosity=verbosity)
-
-
-def _paste(report: Report, **_options: object) -> str:
-    from symphony_doctor.reports.markdown import to_paste  # noqa: PLC0415
-
-    return to_paste(report)
+    return render
 
 
 FORMATS: Final[Mapping[str, Renderer]] = MappingProxyType(
     {
-        "terminal": _terminal,
-        "json": _json,
-        "html": _html,
-        "junit": _junit,
-        "sarif": _sarif,
-        "prometheus": _prometheus,
-        "nagios": _nagios,
-        "markdown": _markdown,
-        "paste": _paste,
+        "terminal": _renderer("text.screen:to_screen", "width", "color", "verbosity"),
+        "json": _renderer("json_v1:to_json"),
+        "html": _renderer("html.page:to_html"),
+        "junit": _renderer("junit:to_junit"),
+        "sarif": _renderer("sarif:to_sarif"),
+        "prometheus": _renderer("prometheus:to_prometheus"),
+        "nagios": _renderer("nagios:to_nagios"),
+        "markdown": _renderer("markdown:to_markdown", "verbosity"),
+        "paste": _renderer("markdown:to_paste"),
     }
 )
 """The formats by the name that ``--format`` takes; each imports its module when it is used."""

@@ -1,14 +1,10 @@
-"""The cluster in a few lines: its nodes, who reaches whom, where streams are. ``_screen`` and ``plain`` draw it."""
+"""The table of nodes on the verbose screen, and the notes on nodes, routes and streams below it."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator
-from enum import Enum
-from itertools import islice
 from typing import Final
-
-from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.overview import (
@@ -26,11 +22,8 @@ from symphony_doctor.model.overview import (
 from symphony_doctor.reports._words import ago, elsewhere_words, listing, plural, shorten, unplaced_words
 from symphony_doctor.reports.html.timeline import MOMENT_WORDS
 
-MOST_DRAWN: Final = 9
-"""Nodes up to which each has a column for its routes; of more the routes are counted."""
-
 _LONGEST: Final = 18
-_MOST_NOTES: Final = 3
+_CONNECTED: Final = frozenset({RouteState.OPEN, RouteState.LEARNED, RouteState.ONE_WAY})
 _MISSING: Final = FAULTY - {CopyState.LAGGING}
 _HOLDS: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING, CopyState.HELD})
 _LASTING: Final = frozenset({MomentKind.QUORUM_LOST, MomentKind.ROUTE})
@@ -38,116 +31,33 @@ _UNSAID: Final = frozenset({RouteState.OPEN, RouteState.DOWN, RouteState.UNKNOWN
 """States of routes that their nodes tell already, or that there is nothing to tell of."""
 
 
-class LinkState(Enum):
-    """How a node reaches another: how it is drawn, its style, and what it means."""
-
-    OPEN = ("━━", "green", "route")
-    CALLED = ("◀━", "yellow", "route, but not configured on this node")
-    MISSED = ("?━", "bold yellow", "route reported only by the other node")
-    BROKEN = ("✖", "bold red", "no route")
-    DOWN = ("╌", "red", "one of the nodes is down")
-    UNKNOWN = ("?", "yellow", "unknown")
-
-    @property
-    def line(self) -> str:
-        """Return how it is drawn."""
-        return self.value[0]
-
-    @property
-    def style(self) -> str:
-        """Return the style for rich."""
-        return self.value[1]
-
-    @property
-    def legend(self) -> str:
-        """Return what it means."""
-        return self.value[2]
-
-
-_LINK_STATES: Final = {
-    RouteState.OPEN: LinkState.OPEN,
-    RouteState.LEARNED: LinkState.OPEN,
-    RouteState.ONE_WAY: LinkState.OPEN,
-    RouteState.BROKEN: LinkState.BROKEN,
-    RouteState.DOWN: LinkState.DOWN,
-    RouteState.UNKNOWN: LinkState.UNKNOWN,
-}
-
-
-class PictureNode(Struct, frozen=True):
-    """A node: how it reaches all nodes in their order, ``None`` at itself, and how many streams it has."""
-
-    name: str
-    state: NodeState
-    is_leader: bool
-    links: tuple[LinkState | None, ...]
-    leads: str
-    holds: str
-    lacks: str
-
-    @property
-    def words(self) -> str:
-        """Return its state in words."""
-        return f"{self.state}, meta leader" if self.is_leader else str(self.state)
-
-    @property
-    def reached(self) -> str:
-        """Say to how many of the others it has a route, and of how many that is not known."""
-        others = [link for link in self.links if link is not None]
-        unknown = others.count(LinkState.UNKNOWN)
-        if unknown == len(others):
-            return "unknown" if others else "-"
-        there = sum(link in {LinkState.OPEN, LinkState.CALLED} for link in others)
-        return f"{there} of {len(others)}{f', {unknown} unknown' if unknown else ''}"
-
-
-class Picture(Struct, frozen=True):
-    """The nodes, the marks to be explained, and in words what of nodes, routes and streams is not as it should be."""
-
-    nodes: tuple[PictureNode, ...]
-    has_streams: bool
-    legend: tuple[LinkState, ...]
-    notes: tuple[str, ...]
-
-
-def picture_of(overview: Overview, now: float, *, verbose: bool = False) -> Picture:
-    """Return what there is to draw at ``now``, in Unix seconds.
-
-    Of what is not as it should be the first few, ``verbose`` all of it.
-    """
+def node_rows(overview: Overview) -> Iterator[list[str]]:
+    """Yield the headers, and then for each node its state, its routes and the numbers of its streams."""
     routes = {frozenset((route.one, route.other)): route for route in overview.routes}
     placements = Counter(stream.copies for stream in overview.streams)
     is_any_unasked = any(stream.has_leader is None for stream in overview.streams)
-    nodes = tuple(
-        PictureNode(
-            name=name,
-            state=node.state,
-            is_leader=node.is_leader,
-            links=tuple(_link_state(node, other, routes) for other in overview.nodes),
-            leads=_at_least(_copies(placements, at, {CopyState.LEADER}), is_partial=is_any_unasked),
+    has_routes = len(overview.nodes) > 1
+    headers = ["node", "state", "routes"] if has_routes else ["node", "state"]
+    yield [*headers, "leads", "replicas", "missing"] if placements else headers
+    for at, (node, name) in enumerate(zip(overview.nodes, _short_names(overview.nodes), strict=True)):
+        row = [name, f"{node.state}, meta leader" if node.is_leader else str(node.state)]
+        if has_routes:
+            own = (routes.get(frozenset((node.name, other.name))) for other in overview.nodes if other is not node)
+            row.append(_route_count([_is_connected(node, route) for route in own]))
+        if placements:
             # a node that is down has its replicas on disk
-            holds=_count(placements, at, _HOLDS | ({CopyState.OFFLINE} if _is_down(node) else frozenset())),
-            lacks=_count(placements, at, _MISSING - ({CopyState.OFFLINE} if _is_down(node) else frozenset())),
-        )
-        for at, (node, name) in enumerate(zip(overview.nodes, _short_names(overview.nodes), strict=True))
-    )
-    shown = {link for node in nodes for link in node.links}
-    most = None if verbose else _MOST_NOTES
-    return Picture(
-        nodes=nodes,
-        has_streams=bool(overview.streams),
-        legend=tuple(link for link in LinkState if link in shown and link is not LinkState.OPEN),
-        notes=(
-            *_few(list(_node_notes(overview, now)), most, "node"),
-            *_few(list(_route_notes(overview)), most, "route"),
-            *_few(list(dict.fromkeys(_moment_notes(overview, now))), most, "moment"),
-            *_stream_notes(overview, most),
-        ),
-    )
+            on_disk = {CopyState.OFFLINE} if node.state is NodeState.DOWN else set()
+            row.append(_at_least(_copies(placements, at, {CopyState.LEADER}), is_partial=is_any_unasked))
+            row += [_count(placements, at, _HOLDS | on_disk), _count(placements, at, _MISSING - on_disk)]
+        yield row
 
 
-def _is_down(node: NodeView) -> bool:
-    return node.state is NodeState.DOWN
+def notes(overview: Overview, now: float) -> Iterator[str]:
+    """Yield the problems of nodes, routes and streams at ``now``, in Unix seconds."""
+    yield from _node_notes(overview, now)
+    yield from _route_notes(overview)
+    yield from dict.fromkeys(_moment_notes(overview, now))
+    yield from _stream_notes(overview)
 
 
 def _short_names(nodes: tuple[NodeView, ...]) -> list[str]:
@@ -158,15 +68,18 @@ def _short_names(nodes: tuple[NodeView, ...]) -> list[str]:
     return [shorten(name, _LONGEST) for name in (names if fit or len(set(first)) < len(names) else first)]
 
 
-def _link_state(node: NodeView, other: NodeView, routes: dict[frozenset[str], RouteView]) -> LinkState | None:
-    if node is other:
-        return None
-    route = routes.get(frozenset((node.name, other.name)))
-    if route is None:
-        return LinkState.UNKNOWN
-    if node.name in route.lacking:
-        return LinkState.MISSED if route.state is RouteState.ONE_WAY else LinkState.CALLED
-    return _LINK_STATES[route.state]
+def _is_connected(node: NodeView, route: RouteView | None) -> bool | None:
+    """Tell whether a node has its end of a route; ``None`` if that is unknown."""
+    if route is not None and node.name in route.lacking:
+        return route.state is not RouteState.ONE_WAY
+    return None if route is None or route.state is RouteState.UNKNOWN else route.state in _CONNECTED
+
+
+def _route_count(connected: list[bool | None]) -> str:
+    unknown = connected.count(None)
+    if unknown == len(connected):
+        return "unknown"
+    return f"{connected.count(True)} of {len(connected)}{f', {unknown} unknown' if unknown else ''}"
 
 
 def _count(placements: Counter[tuple[Copy, ...]], at: int, states: Collection[CopyState]) -> str:
@@ -180,12 +93,6 @@ def _copies(placements: Counter[tuple[Copy, ...]], at: int, states: Collection[C
 
 def _at_least(count: int, *, is_partial: bool) -> str:
     return "?" if is_partial and not count else f"{count}+" if is_partial else str(count)
-
-
-def _few(notes: list[str], most: int | None, word: str) -> Iterator[str]:
-    yield from notes[:most]
-    if most is not None and len(notes) > most:
-        yield f"and {plural(len(notes) - most, f'more {word}')}; -v lists them all"
 
 
 def _node_notes(overview: Overview, now: float) -> Iterator[str]:
@@ -220,7 +127,7 @@ def _moment_notes(overview: Overview, now: float) -> Iterator[str]:
             yield f"Log of {one_line(moment.node)}: {MOMENT_WORDS[moment.kind]} {ago(moment.at, now)}"
 
 
-def _stream_notes(overview: Overview, most: int | None) -> Iterator[str]:
+def _stream_notes(overview: Overview) -> Iterator[str]:
     faulty = [stream for stream in overview.streams if stream.is_faulty]
     if not overview.streams:
         yield "no streams found"
@@ -235,12 +142,8 @@ def _stream_notes(overview: Overview, most: int | None) -> Iterator[str]:
         for stream in faulty:
             account = f" of {shorten(stream.account_name or stream.account)}" if count[stream.stream] > 1 else ""
             alike.setdefault(_trouble(stream, overview), []).append(f"{shorten(stream.stream, 40)}{account}")
-        most_names = len(faulty) if most is None else most
-        for words, names in islice(alike.items(), most):
-            yield f"- {listing(names, most_names)}: {words}"
-        left = sum(map(len, islice(alike.values(), most, None))) if most is not None else 0
-        if left:
-            yield f"and {plural(left, 'more stream')}; -v lists them all"
+        for words, names in alike.items():
+            yield f"- {listing(names, len(names))}: {words}"
 
 
 def _trouble(stream: Placement, overview: Overview) -> str:

@@ -37,14 +37,6 @@ from symphony_doctor.reports.probed import passed_words, probe_lines
 from symphony_doctor.reports.verified import verified_lines
 
 
-class MuteLine(Struct, frozen=True):
-    """A line about a mute; ``loud`` where it is over though what it muted is there."""
-
-    label: str
-    text: str
-    loud: bool = False
-
-
 def muted_words(report: Report) -> str:
     """Count what is muted, to stand at the end of a sentence; empty where nothing is."""
     return f", {plural(len(report.muted), 'finding')} muted" if report.muted else ""
@@ -73,23 +65,23 @@ def _causes(by_id: dict[str, ReportedFinding], item: ReportedFinding) -> set[str
     return causes
 
 
-def mute_lines(report: Report) -> Iterator[MuteLine]:
+def mute_lines(report: Report) -> Iterator[Line]:
     """Yield what is muted and why, then the mutes that are over, then those that mute nothing."""
     for item, muting, count in muted_by(report):
         folded = f", with {plural(count, 'related finding')}" if count else ""
         words = f"{item.severity.word.upper()} {one_line(item.code)} {one_line(item.finding.title)}{folded}"
-        yield MuteLine("Muted", f"{words}: {one_line(muting.mute.reason)} (until {muting.mute.until})")
+        yield Line("Muted", f"{words}: {one_line(muting.mute.reason)} (until {muting.mute.until})")
     for muting in report.mutes:
         about = f"{one_line(muting.mute.code)} on {one_line(muting.mute.object)}"
         where = one_line(muting.mute.where)
         if muting.state is MuteState.WORSE:
             text = f"{about} was muted as {muting.limit.word}, but it or a related finding is worse now ({where})"
-            yield MuteLine("Mute ended", text, loud=True)
+            yield Line("Mute ended", text, loud=True)
         elif muting.state is MuteState.EXPIRED:
             text = f"{about} was muted until {muting.mute.until}: {one_line(muting.mute.reason)} ({where})"
-            yield MuteLine("Mute ended", text, loud=bool(muting.over))
+            yield Line("Mute ended", text, loud=bool(muting.over))
         elif muting.state is MuteState.UNUSED:
-            yield MuteLine("Mute unused", f"{about}: no such finding ({where})")
+            yield Line("Mute unused", f"{about}: no such finding ({where})")
 
 
 def threshold_words(report: Report) -> Iterator[str]:
@@ -336,7 +328,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
         *_interrupted(report),
         *broken,
         *_became(report),
-        *(Line(each.label, each.text, each.loud) for each in mute_lines(report)),
+        *mute_lines(report),
         *(Line("Threshold", text) for text in threshold_words(report)),
         *([Line("Access", words)] if (words := access_words(report)) else ()),
         Line("Read", _evidence_summary(report)),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Iterator
 from typing import Final
 
@@ -11,6 +10,7 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
 from symphony_doctor.model.evidence import Evidence, Missing, State
 from symphony_doctor.model.report import Report, Status
+from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._coverage import access_words
 from symphony_doctor.reports._words import ascii_only, plural
 
@@ -135,11 +135,4 @@ def _is_missing(cluster: Cluster, kind: Kind) -> bool:
 
 
 def _wrapped(text: str, columns: int, indent: int) -> list[str]:
-    return textwrap.wrap(
-        one_line(text),
-        columns,
-        initial_indent=" " * indent,
-        subsequent_indent=" " * (indent + 2),
-        break_long_words=False,
-        break_on_hyphens=False,
-    )
+    return wrap(one_line(text), columns, " " * indent, " " * (indent + 2))

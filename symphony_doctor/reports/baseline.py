@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import BaselineChanges, EarlierFinding, Report
-from symphony_doctor.reports.comparison import compare
+from symphony_doctor.reports.comparison import compare, severity_of
 from symphony_doctor.reports.json_v1 import FindingV1, ReportV1, convert
 
 
@@ -16,7 +15,7 @@ def narrowed(report: Report, before: ReportV1) -> Report:
     A finding whose cause was there before stands by itself.
     """
     found = compare(before, convert(report))
-    worse = {now.id for then, now in found.changed if _severity(now) > _severity(then)}
+    worse = {now.id for then, now in found.changed if severity_of(now) > severity_of(then)}
     shown = {each.id for each in found.new} | worse
     still = [*found.still, *(now for _, now in found.changed if now.id not in worse)]
     return replace(
@@ -36,8 +35,4 @@ def narrowed(report: Report, before: ReportV1) -> Report:
 
 
 def _known(finding: FindingV1) -> EarlierFinding:
-    return EarlierFinding(finding.id, finding.code, _severity(finding), finding.title)
-
-
-def _severity(finding: FindingV1) -> Severity:
-    return Severity[finding.severity.upper()]
+    return EarlierFinding(finding.id, finding.code, severity_of(finding), finding.title)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Iterable
 from typing import Final
 
 from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.model.check import Because, Check, Same
+from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._words import plural
 
 _SHARED: Final = {
@@ -62,7 +62,7 @@ def _fact(label: str, text: str, width: int) -> str:
 
 
 def _wrap(text: str, width: int, hanging: str = "") -> str:
-    return textwrap.fill(text, width, subsequent_indent=hanging, break_long_words=False, break_on_hyphens=False)
+    return "\n".join(wrap(text, width, indent=hanging))
 
 
 def needs_words(check: Check) -> str:

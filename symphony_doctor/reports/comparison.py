@@ -33,8 +33,8 @@ class Comparison(Struct, frozen=True):
     @property
     def is_worse(self) -> bool:
         """Tell whether something above info is new, or a finding is worse than it was."""
-        return any(_severity(each) > Severity.INFO for each in self.new) or any(
-            _severity(after) > _severity(before) for before, after in self.changed
+        return any(severity_of(each) > Severity.INFO for each in self.new) or any(
+            severity_of(after) > severity_of(before) for before, after in self.changed
         )
 
 
@@ -69,7 +69,7 @@ def _by_present_id(before: Iterable[FindingV1], after: Iterable[FindingV1]) -> d
             former = [by_subject[key] for key in keys]
             for each in former:
                 old.pop(each.id, None)
-            old[now.id] = max(former, key=_severity)
+            old[now.id] = max(former, key=severity_of)
     return old
 
 
@@ -88,7 +88,7 @@ def list_comparison(before: ReportV1, after: ReportV1, found: Comparison) -> str
     lines += _lines("new", found.new)
     for then, each in found.changed:
         lines.append(
-            f"{'worse' if _severity(each) > _severity(then) else 'better':8}{_words(each)}, was {then.severity}"
+            f"{'worse' if severity_of(each) > severity_of(then) else 'better':8}{_words(each)}, was {then.severity}"
         )
     lines += _lines("gone", found.gone)
     lines += _lines("unknown", found.unknown)
@@ -115,7 +115,7 @@ def comparison_json(before: ReportV1, after: ReportV1, found: Comparison) -> str
 
 
 def _lines(label: str, findings: Iterable[FindingV1]) -> list[str]:
-    ordered = sorted(findings, key=lambda each: (-_severity(each), each.code, each.id))
+    ordered = sorted(findings, key=lambda each: (-severity_of(each), each.code, each.id))
     return [f"{label:8}{_words(each)}" for each in ordered]
 
 
@@ -123,5 +123,6 @@ def _words(finding: FindingV1) -> str:
     return f"{finding.severity.upper()} {one_line(finding.code)} {one_line(finding.title)}"
 
 
-def _severity(finding: FindingV1) -> Severity:
+def severity_of(finding: FindingV1) -> Severity:
+    """Return the severity of a finding in a saved report."""
     return Severity[finding.severity.upper()]

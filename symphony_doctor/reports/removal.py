@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from typing import Any, Final
@@ -14,7 +13,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import cut_middle, first_few, join_names, plural
+from symphony_doctor.model.words import cut_middle, first_few, join_names, plural, wrap
 from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatment
 
 _WIDTH: Final = 79
@@ -116,10 +115,7 @@ def _losses(removal: Removal) -> Iterator[str]:
 
 def _wrapped(text: str, first: str = "") -> str:
     indent = " " * len(first)
-    return textwrap.fill(
-        one_line(text), _WIDTH, initial_indent=first, subsequent_indent=indent, break_on_hyphens=False,
-        break_long_words=False,
-    )  # fmt: skip
+    return "\n".join(wrap(one_line(text), _WIDTH, first, indent))
 
 
 def balancer_advice(cluster: Cluster, node: Node | None, name: str) -> tuple[str, ...]:

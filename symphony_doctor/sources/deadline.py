@@ -20,11 +20,6 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.reason import Reason, sentence
 
 
-def format_address(host: str, port: int) -> str:
-    """Write an address: ``host:port``, an IPv6 address in brackets."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def connection_failure(error: BaseException, where: str) -> Missing:
     """Return why a connection to an address failed."""
     reason = _reason(error)

@@ -18,9 +18,10 @@ from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources import http, ports
-from symphony_doctor.sources.deadline import Deadline, format_address
+from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats import info
 from symphony_doctor.sources.nats.credentials import Credentials

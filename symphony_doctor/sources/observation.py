@@ -21,6 +21,7 @@ from symphony_doctor.model.jetstream import JetStream, MetaGroup, Store, StreamD
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.model.load_balancer import LoadBalancer
 from symphony_doctor.model.log import Log
+from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import (
     CpuThrottling,
     DiskWaits,
@@ -57,7 +58,7 @@ class Address(Struct, frozen=True):
     @property
     def text(self) -> str:
         """Return ``host:port``."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return format_address(self.host, self.port)
 
     @property
     def who(self) -> str:

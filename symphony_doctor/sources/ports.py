@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.certificate import Certificate, Port, PortCertificate
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
-from symphony_doctor.sources.deadline import Deadline, connection_failure, format_address
+from symphony_doctor.model.names import format_address
+from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.http_client import NotHttpError, get
 from symphony_doctor.sources.nats.tls import certificate_at

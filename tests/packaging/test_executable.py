@@ -84,6 +84,13 @@ def test_child_processes_run_modules_of_the_file(tmp_path: Path) -> None:
     assert b"ACCOUNT" in done.stdout
 
 
+@pytest.mark.parametrize("module", ["fastcrc.crc32", "wsproto.frame_protocol"])
+def test_libraries_that_are_imported_late_can_be_loaded(module: str) -> None:
+    done = run(PROGRAM, "-I", "-m", module)
+
+    assert done.returncode == 0, done
+
+
 def test_completion_works_whatever_the_name_of_the_file(tmp_path: Path) -> None:
     other = tmp_path / "doctor-x86_64"
     other.symlink_to(Path(PROGRAM).resolve())

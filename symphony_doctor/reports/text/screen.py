@@ -178,17 +178,11 @@ class _Page(Page):
 
     def nodes(self, report: Report) -> None:
         """Add the table of nodes, and what is wrong with nodes, routes and streams."""
-        from symphony_doctor.reports._cluster_picture import picture_of  # noqa: PLC0415 - only with -v
+        from symphony_doctor.reports._cluster_picture import node_rows, notes  # noqa: PLC0415 - only with -v
 
-        picture = picture_of(report.overview, report.generated_at, verbose=True)
-        several = len(picture.nodes) > 1
-        headers = ["node", "state", *(["routes"] if several else [])]
-        rows = [[node.name, node.words, *([node.reached] if several else [])] for node in picture.nodes]
-        if picture.has_streams:
-            headers += ["leads", "replicas", "missing"]
-            rows = [[*row, node.leads, node.holds, node.lacks] for row, node in zip(rows, picture.nodes, strict=True)]
+        headers, *rows = node_rows(report.overview)
         self._table(headers, rows, 2)
-        for note in picture.notes:
+        for note in notes(report.overview, report.generated_at):
             self.wrap([(note, "")], indent=2, hanging=2)
 
     def problems(self, problems: Iterable[Problem], *, verbose: bool) -> None:

@@ -24,16 +24,14 @@ from symphony_doctor.formats.services.interpolation import interpolate, raw_temp
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.sources.discovery.container import Container, Mounted
 from symphony_doctor.sources.discovery.docker import Docker
-from symphony_doctor.sources.discovery.search import FILES, FoundNode, Search, directories_in
-from symphony_doctor.sources.files.reading import is_directory, read_text
+from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, Search, directories_in
+from symphony_doctor.sources.files.reading import is_directory, read_text, text_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 _VOLUMES = "/var/lib/docker/volumes"
 _LIMIT = 256 * 1024
 _INSIDE = ("symphony", "config", "conf", "etc", "data")
 """Where in a mounted directory a configuration may be."""
-
-_SYMPHONY = re.compile(r"symphony(?!-doctor)", re.IGNORECASE)
 
 
 class _Files(Struct, frozen=True):
@@ -127,7 +125,7 @@ def _files(
     search.note("running projects")
     notices = {name: files for name, files in running if not project or name == project}
     if len(notices) > 1:
-        notices = {name: files for name, files in notices.items() if _SYMPHONY.search(name)}
+        notices = {name: files for name, files in notices.items() if SYMPHONY.search(name)}
     if len(notices) != 1:
         return None
     return _with_variables(tuple(Path(file) for file in next(iter(notices.values()))), environment)
@@ -148,8 +146,7 @@ def _in_folder(folder: Path) -> tuple[Path, ...]:
 
 
 def _own_variables(directory: Path) -> dict[str, str]:
-    own = read_text(directory / ".env", _LIMIT)
-    return templates_of(own.value.decode("utf-8", "replace")) if isinstance(own, Seen) else {}
+    return templates_of(text_of(read_text(directory / ".env", _LIMIT)))
 
 
 def _with_variables(paths: tuple[Path, ...], environment: Mapping[str, str]) -> _Files:
@@ -279,7 +276,7 @@ def _is_closed(path: Path) -> bool:
 
 def _of_service(places: _Places, service: compose_file.Service) -> Iterator[FoundNode]:
     """Yield the node of a service, if what it mounts is one."""
-    looks_like = bool(_SYMPHONY.search(service.name) or _SYMPHONY.search(service.image))
+    looks_like = bool(SYMPHONY.search(service.name) or SYMPHONY.search(service.image))
     if not service.mounts:
         if looks_like:
             places.search.note(f"service {service.name} of {places.files.paths[0]}, which has no mounts")
@@ -364,9 +361,7 @@ def _environment(places: _Places, service: compose_file.Service) -> dict[str, st
 
 def _templates(places: _Places, file: compose_file.EnvFile) -> dict[str, str]:
     found = read_text(places.files.directory / file.path, _LIMIT)
-    if isinstance(found, Missing):
-        return {}
-    return (raw_templates_of if file.is_raw else templates_of)(found.value.decode("utf-8", "replace"))
+    return (raw_templates_of if file.is_raw else templates_of)(text_of(found))
 
 
 def _candidates(places: _Places, service: compose_file.Service, container: Container) -> Iterator[tuple[Path, str]]:

@@ -10,7 +10,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
-from symphony_doctor.sources.deadline import format_address
+from symphony_doctor.model.names import format_address
 
 
 class Mounted(Struct, frozen=True):

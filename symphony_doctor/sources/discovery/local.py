@@ -11,7 +11,7 @@ from symphony_doctor.formats.symphony_config import storage_location
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import Search, directories_in
 from symphony_doctor.sources.discovery.systemd import units
-from symphony_doctor.sources.files.reading import list_directory, read_file
+from symphony_doctor.sources.files.reading import list_directory, read_file, text_of
 from symphony_doctor.sources.host.environment import LocalServers, local_instance
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory
 
@@ -88,8 +88,7 @@ def _by_processes(search: Search) -> None:
 
 
 def _command(file: Path) -> list[str]:
-    found = read_file(file, _COMMAND_LIMIT)
-    text = found.value.decode("utf-8", "replace") if isinstance(found, Seen) else ""
+    text = text_of(read_file(file, _COMMAND_LIMIT))
     return text.rstrip("\0").split("\0") if text else []
 
 

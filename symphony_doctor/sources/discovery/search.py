@@ -9,11 +9,15 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct, field
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 FILES = ("symphony.config", "nats.config")
 """A directory with one of them is a node's."""
+
+SYMPHONY = lazy_pattern(r"(?i)symphony(?!-doctor)")
+"""Finds the product in the name of a unit, a service or an image."""
 
 DENIED = "permission denied; run as its owner or as root"
 

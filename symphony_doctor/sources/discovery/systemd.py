@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from pathlib import Path, PurePosixPath
 
@@ -12,7 +11,8 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.interpolation import variables_of
 from symphony_doctor.formats.services.systemd_unit import Unit, parse, program, specified, split
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.sources.discovery.search import Search, directories_in
+from symphony_doctor.sources.discovery.search import SYMPHONY, Search, directories_in
+from symphony_doctor.sources.files.reading import text_of
 from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES
 
 FOLDERS = (
@@ -27,7 +27,6 @@ FOLDERS = (
 _LIMIT = 256 * 1024
 _MOST = 20_000
 _SERVICE = lazy_pattern(r"(?P<prefix>[^@]+)(?:@(?P<instance>[^@]*))?\.service")
-_SYMPHONY = lazy_pattern(r"symphony(?!-doctor)", re.IGNORECASE)
 _VARIABLE = lazy_pattern(r"\$(?:\{(\w+)\}|(\w+))")
 
 
@@ -55,7 +54,7 @@ def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:
     files = _files(entries)
     for name in sorted({*files, *_enabled(search, entries)}):
         match = _SERVICE.fullmatch(name)
-        is_named = _SYMPHONY.search(name) is not None
+        is_named = SYMPHONY.search(name) is not None
         if match is None or match["instance"] == "" or (by_name and not is_named):
             continue  # a template is started by its instances alone
         template = f"{match['prefix']}@.service" if match["instance"] else None
@@ -63,10 +62,10 @@ def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:
         if file is None:
             continue
         texts = [_text(search, file), *(_text(search, each) for each in _drop_ins(search, entries, name, template))]
-        if not is_named and not any(map(_SYMPHONY.search, texts)):
+        if not is_named and not any(map(SYMPHONY.search, texts)):
             continue  # a machine has hundreds of units, and splitting their commands takes most of the time
         unit = parse(texts)
-        if is_named or _SYMPHONY.search(PurePosixPath(program(_command(unit))).name):
+        if is_named or SYMPHONY.search(PurePosixPath(program(_command(unit))).name):
             yield _unit(search, unit, file, name, match["instance"])
 
 
@@ -156,8 +155,7 @@ def _environment(search: Search, unit: Unit, read: Callable[[str], str]) -> dict
 
 
 def _home(search: Search, user: str) -> str | None:
-    found = search.files.read_file(search.at("/etc/passwd"), _LIMIT)
-    lines = found.value.decode("utf-8", "replace").splitlines() if isinstance(found, Seen) else []
+    lines = _text(search, search.at("/etc/passwd")).splitlines()
     rows = (line.split(":") for line in lines)
     return next((row[5] for row in rows if len(row) > 5 and row[0] == user and row[5]), None)  # noqa: PLR2004
 
@@ -168,5 +166,4 @@ def _names(search: Search, folder: Path) -> Iterable[str]:
 
 
 def _text(search: Search, file: Path) -> str:
-    found = search.files.read_file(file, _LIMIT)
-    return found.value.decode("utf-8", "replace") if isinstance(found, Seen) else ""
+    return text_of(search.files.read_file(file, _LIMIT))

@@ -168,3 +168,8 @@ def wrong_file_kind(mode: int, where: str, expected: str) -> Missing:
 
 def _kind(mode: int) -> str:
     return next((word for test, word in _KINDS if test(mode)), "not a regular file")
+
+
+def text_of(found: Evidence[bytes]) -> str:
+    """Return the text of a file that only gives hints; nothing if it was not read."""
+    return found.value.decode("utf-8", "replace") if isinstance(found, Seen) else ""

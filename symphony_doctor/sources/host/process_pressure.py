@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.server import CpuThrottling, DiskWaits, MemoryUse
-from symphony_doctor.sources.files.reading import list_directory, read_file
+from symphony_doctor.sources.files.reading import list_directory, read_file, text_of
 from symphony_doctor.sources.host.cgroups import FILES, NOT_IN_ROOT, PRESSURE, disk_percent_of, groups_of, limits_of
 from symphony_doctor.sources.host.environment import LocalServers, processes_of
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -135,5 +135,4 @@ def _cgroup_lines(processes: Iterable[Path], groups: Path) -> dict[str, list[str
 
 
 def _text(file: str) -> str:
-    found = read_file(file, _LIMIT)
-    return found.value.decode("utf-8", "replace") if isinstance(found, Seen) else ""
+    return text_of(read_file(file, _LIMIT))

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import os
-import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -30,7 +29,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.sources.discovery.container import Container
 from symphony_doctor.sources.discovery.docker import ITS_OWN_PATHS, docker_of, with_running_containers
 from symphony_doctor.sources.discovery.program import ask
-from symphony_doctor.sources.discovery.search import FILES, FoundNode, Search, directories_in
+from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, Search, directories_in
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line, missing_permission, pod_host
 
@@ -38,7 +37,6 @@ T = TypeVar("T")
 _ReadValues = Callable[[str, str, str], Mapping[str, str]]
 """Returns the values of an object by its namespace, kind and name."""
 
-_SYMPHONY: Final = re.compile(r"symphony(?!-doctor)", re.IGNORECASE)
 _USUAL: Final = ("/opt/symphony", "/etc/symphony", "/var/lib/symphony")
 _PORTS: Final = frozenset({4222, 8080})
 """The default ports for NATS clients and for the UI."""
@@ -240,13 +238,13 @@ def _may_be(pod: PodObject, container: ContainerSpec) -> bool:
         return True
     names = (container.image, container.name, pod.metadata.name, *pod.metadata.labels.values())
     words = (*container.command, *container.args, *(each.mount_path for each in container.volume_mounts))
-    return any(map(_SYMPHONY.search, names)) or any(name in word for word in words for name in FILES)
+    return any(map(SYMPHONY.search, names)) or any(name in word for word in words for name in FILES)
 
 
 def _rank(container: ContainerSpec) -> tuple[bool, bool]:
     """Sort the container of the server before sidecars."""
     has_port = any(each.container_port in _PORTS for each in container.ports)
-    return not has_port, not _SYMPHONY.search(f"{container.name} {container.image}")
+    return not has_port, not SYMPHONY.search(f"{container.name} {container.image}")
 
 
 def _places(search: Search, kubectl: Kubectl, pod: PodObject, container: ContainerSpec) -> tuple[str, str] | None:

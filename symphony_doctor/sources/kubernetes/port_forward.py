@@ -15,9 +15,10 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.kubernetes import Pod
+from symphony_doctor.model.names import format_address
 from symphony_doctor.model.texts import with_texts
 from symphony_doctor.sources.child_start import child_process
-from symphony_doctor.sources.deadline import Deadline, format_address
+from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import Container, address_map_of
 from symphony_doctor.sources.files.file_system import UnreachedError
 from symphony_doctor.sources.nats.own_users import Signers

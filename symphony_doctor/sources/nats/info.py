@@ -20,8 +20,9 @@ from msgspec import Struct
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import Greeting, RouteGreeting
-from symphony_doctor.sources.deadline import Deadline, connection_failure, format_address
+from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats import tls
 
 T_co = TypeVar("T_co", covariant=True)

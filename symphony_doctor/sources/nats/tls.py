@@ -19,7 +19,8 @@ from symphony_doctor.formats.certificates import parse_der
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.sources.deadline import Deadline, connection_failure, format_address
+from symphony_doctor.model.names import format_address
+from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.tls_context import client_context
 
 _CHUNK = 16 * 1024

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
 
 import pytest
 
-from symphony_doctor.sources.child_start import complete_start
+from symphony_doctor.sources.child_start import child_process, complete_start
 
 
 @pytest.mark.parametrize("steps", range(1, 9))
@@ -28,3 +30,13 @@ def test_an_interrupt_at_any_step_keeps_the_process(steps: int) -> None:
 
     asyncio.run(work())
     assert kept == ["process"]
+
+
+def test_a_child_whose_output_is_not_read_is_killed_with_its_own_children() -> None:
+    async def run() -> tuple[bytes, int | None]:
+        environment = {"PATH": os.environ["PATH"], "NATS_TOKEN": "secret"}
+        async with asyncio.timeout(60), child_process(("sh", "-c", "yes $NATS_TOKEN & wait"), environment) as process:
+            line = await process.stdout.readline()
+        return line, process.returncode
+
+    assert asyncio.run(run()) == (b"masked\n", -signal.SIGKILL)
