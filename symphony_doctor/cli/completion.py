@@ -7,13 +7,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-from click.shell_completion import BashComplete, add_completion_class
+from click.shell_completion import BashComplete, CompletionItem, add_completion_class
 
 from symphony_doctor.errors import DoctorError
 
 if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
-
     from symphony_doctor.sources.node.directory import NodeDirectory
 
 
@@ -45,8 +43,6 @@ _PATIENCE = 1.0
 
 def complete_codes(_context: click.Context, _parameter: click.Parameter, typed: str) -> list[CompletionItem]:
     """Complete the last of several codes: ``--select RT,JS0``."""
-    from click.shell_completion import CompletionItem
-
     from symphony_doctor.workflows.check_selection import load_checks
 
     before, comma, last = typed.rpartition(",")
@@ -60,8 +56,6 @@ def complete_codes(_context: click.Context, _parameter: click.Parameter, typed: 
 
 def complete_faults(_context: click.Context, _parameter: click.Parameter, typed: str) -> list[CompletionItem]:
     """Complete the name of a fault that the lab can make."""
-    from click.shell_completion import CompletionItem
-
     from symphony_doctor.lab.faults import FAULTS
 
     return [CompletionItem(name, help=fault.description) for name, fault in FAULTS.items() if name.startswith(typed)]
@@ -69,8 +63,6 @@ def complete_faults(_context: click.Context, _parameter: click.Parameter, typed:
 
 def complete_nodes(context: click.Context, _parameter: click.Parameter, typed: str) -> list[CompletionItem]:
     """Complete the name of a node of the directories and bundles that the line names; hosts are not asked for it."""
-    from click.shell_completion import CompletionItem
-
     names: dict[str, str] = {}
     # half a command line can name anything; a shell has no place for what is wrong with it
     with suppress(Exception):
@@ -80,8 +72,6 @@ def complete_nodes(context: click.Context, _parameter: click.Parameter, typed: s
 
 def complete_lab_nodes(context: click.Context, _parameter: click.Parameter, typed: str) -> list[CompletionItem]:
     """Complete the name of a node of the lab in ``--dir``."""
-    from click.shell_completion import CompletionItem
-
     from symphony_doctor.lab.cluster import Lab
 
     names: list[str] = []
@@ -92,15 +82,11 @@ def complete_lab_nodes(context: click.Context, _parameter: click.Parameter, type
 
 def complete_directory(_context: click.Context, _parameter: click.Parameter, typed: str) -> list[CompletionItem]:
     """Let the shell complete a directory."""
-    from click.shell_completion import CompletionItem
-
     return [CompletionItem(typed, type="dir")]
 
 
 def complete_file(_context: click.Context, _parameter: click.Parameter, typed: str) -> list[CompletionItem]:
     """Let the shell complete a file."""
-    from click.shell_completion import CompletionItem
-
     return [CompletionItem(typed, type="file")]
 
 

@@ -140,10 +140,14 @@ def _message(error: BaseException, registries: Sequence[Secrets]) -> str:
     return _QUOTED.sub(lambda match: match[0] if is_harmless(match[0]) else "'...'", text)
 
 
-def _places(place: TracebackType | None) -> Iterator[tuple[CodeType, int]]:
-    while place is not None:
-        yield place.tb_frame.f_code, place.tb_lineno
-        place = place.tb_next
+def place_of(error: Exception) -> str:
+    """Return the function, file and line where an error was raised."""
+    last = _places(error.__traceback__)[-1:]
+    return "".join(f" in {code.co_name} ({Path(code.co_filename).name}, line {line})" for code, line in last)
+
+
+def _places(place: TracebackType | None) -> list[tuple[CodeType, int]]:
+    return [(frame.f_code, line) for frame, line in traceback.walk_tb(place)]
 
 
 def _names(code: CodeType) -> Iterator[str]:

@@ -51,11 +51,11 @@ def report_crash(error: Exception, status: int, arguments: Sequence[str], invoca
     import os
 
     from symphony_doctor.changes.journal import default_directory
-    from symphony_doctor.cli.crash import traceback_of, write_crash_log
+    from symphony_doctor.cli.crash import place_of, traceback_of, write_crash_log
 
     if invocation.debug:
         sys.stderr.write(traceback_of(error, invocation))
-    reason = f"internal error: {type(error).__name__}{_place_of(error)}"
+    reason = f"internal error: {type(error).__name__}{place_of(error)}"
     try:
         log = write_crash_log(error, invocation, arguments, default_directory(os.environ))
     except Exception:  # noqa: BLE001 - memory may be used up, and the first error matters
@@ -67,17 +67,6 @@ def report_crash(error: Exception, status: int, arguments: Sequence[str], invoca
     else:
         advice = "Run symphony-doctor --debug with the same command to see the traceback."
     return report_failure(f"{reason}\n{advice}", status, arguments, reason)
-
-
-def _place_of(error: Exception) -> str:
-    """Return the function, file and line where an error was raised."""
-    place = error.__traceback__
-    while place is not None and place.tb_next is not None:
-        place = place.tb_next
-    if place is None:
-        return ""
-    code = place.tb_frame.f_code
-    return f" in {code.co_name} ({code.co_filename.rpartition('/')[2]}, line {place.tb_lineno})"
 
 
 def exit_status(

@@ -201,6 +201,3 @@ def _rebased(text: str, file: str, moved: tuple[str, str]) -> str:
         if value == before or value.startswith(f"{before}/"):
             text = set_source(text, file, path, spelled(f"{after}{value.removeprefix(before)}"))
     return text
-
-
-__all__ = ["NO_PLACEMENT_TAG", "EditError", "NodeNetwork", "clustered_config", "joining_config", "without_tag"]

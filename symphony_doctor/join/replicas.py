@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -12,21 +11,19 @@ from msgspec.structs import replace
 
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.concurrency import AT_ONCE
+from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.record import JoinRecord
-from symphony_doctor.join.site import Site, Tell, together, with_own_data
+from symphony_doctor.join.site import Site, Tell, with_own_data
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
+from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 from symphony_doctor.safety.preflight import Change, Room, preflight
 
 _RETRY: Final = 90.0
 """Seconds within which a stream reconnects to an origin whose account was loaded later."""
-
-_REPORT: Final = 10.0
-"""Seconds between two lines of progress."""
 
 
 def without_room(room: Room, streams: Iterable[StreamRecord], replicas: int) -> dict[tuple[str, str], str]:
@@ -116,7 +113,7 @@ class Replication:
         before = {each.key: each for each in site.record.streams}
         streams = with_own_data(now)
         refused = without_room(await site.room(), streams, wanted)
-        progress = _Progress(len(streams), site.tell)
+        progress = Progress(len(streams), tell=site.tell)
         found: list[str] = []
 
         async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
@@ -127,9 +124,9 @@ class Replication:
             async def one(name: str) -> None:
                 if reason := refused.get((account, name)) or await self._scale(ledger, name, replicas, wanted):
                     self.limited.setdefault(reason, []).append(name)
-                progress.advance()
+                progress.end((account, name))
 
-            await together(map(one, list(replicas)))
+            await for_each(one, replicas)
             # the ledger would wait for the replicas that have no room
             whole = [
                 it for it in record.streams if (account, it.name) not in refused or len(it.members) >= replicas[it.name]
@@ -171,22 +168,3 @@ def vanished(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:
         for each in record.streams
         if each.is_file and each.key not in now and each.key not in record.confirmed
     ]
-
-
-class _Progress:
-    """A progress report every ten seconds, with the number of finished streams and the estimated time left."""
-
-    def __init__(self, total: int, tell: Tell) -> None:
-        self._total = total
-        self._tell = tell
-        self._done = 0
-        self._since = self._reported_at = time.monotonic()
-
-    def advance(self) -> None:
-        """Count one stream."""
-        self._done += 1
-        now = time.monotonic()
-        if now - self._reported_at >= _REPORT:
-            self._reported_at = now
-            left = (now - self._since) / self._done * (self._total - self._done)
-            self._tell(f"{self._done} of {self._total} streams, about {left:.0f} s left")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -14,6 +14,7 @@ from symphony_doctor.changes.frame import Change, Frame, GateRefused, Outdated
 from symphony_doctor.changes.temporary_keys import KeyRecord
 from symphony_doctor.errors import DoctorError, InputError
 from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
 from symphony_doctor.jetstream.login import Endpoint, connect
@@ -388,20 +389,19 @@ class Site:
         for each in streams:
             grouped.setdefault(each.account, []).append(each)
         self._accounts.update(grouped)
-        turns = asyncio.Semaphore(_AT_ONCE)
 
-        async def one(account: str, own: list[StreamRecord]) -> None:
-            async with turns:
-                for part in (own[start : start + _PART] for start in range(0, len(own), _PART)):
-                    if (login := await self.logins.log_in(system, account, servers)) is None:
-                        if skipped is None:
-                            raise JoinFailed(f"no credentials for account {account}. Use --repair-creds FILE")
-                        skipped(part)
-                        continue
+        async def one(account: str) -> None:
+            own = grouped[account]
+            for part in (own[start : start + _PART] for start in range(0, len(own), _PART)):
+                if (login := await self.logins.log_in(system, account, servers)) is not None:
                     async with self._connected(login, f"account {account}") as client:
                         await work(client, part)
+                elif skipped is not None:
+                    skipped(part)
+                else:
+                    raise JoinFailed(f"no credentials for account {account}. Use --repair-creds FILE")
 
-        await together(one(account, own) for account, own in grouped.items())
+        await for_each(one, grouped, _AT_ONCE)
 
     async def left_keys(self) -> list[tuple[str, str]]:
         """Return the temporary signing keys in the primary's accounts. The journal also has those of other clusters."""
@@ -482,13 +482,3 @@ async def _is_removed(system: JetStream, name: str) -> bool:
 def with_own_data(streams: Sequence[StreamRecord]) -> list[StreamRecord]:
     """Return all streams except the mirrors in memory that their origins refill."""
     return [*(each for each in streams if each.is_file), *volatile(streams)]
-
-
-async def together(works: Iterable[Coroutine[None, None, None]]) -> None:
-    """Run coroutines at the same time. The first error cancels the others, and is raised."""
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            for each in works:
-                tasks.create_task(each)
-    except BaseExceptionGroup as errors:
-        raise errors.exceptions[0] from None

@@ -8,7 +8,7 @@ from typing import Final
 
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.concurrency import AT_ONCE
+from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord, read_state, read_streams
@@ -16,7 +16,7 @@ from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.join.record import REVERSIBLE, Phase
 from symphony_doctor.join.replicas import compare_with_earlier, ledger_of, present, recorded, vanished, without_room
-from symphony_doctor.join.site import JoinFailed, Site, together, with_own_data
+from symphony_doctor.join.site import JoinFailed, Site, with_own_data
 from symphony_doctor.join.state import read_metafiles, restore_missing
 from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.model.action import RepairFailed
@@ -140,11 +140,11 @@ async def _concentrate(site: Site, system: JetStream) -> None:
                 await move_leader(client, stream, to=name)
                 await scaling.scale(ledger.account, stream, 1, only_on=name, may_skip_sourced=True)
 
-        await together(spread(each) for each in own if each.name in names)
+        await for_each(spread, (each for each in own if each.name in names))
         # the other copies are given up only if the primary's has all their messages
         record = await take_record(ledger.account, own[0].account, names, servers=ledger.servers)
         await _must_agree(ledger, record, ())
-        await together(map(shrink, names))
+        await for_each(shrink, names)
         await _must_agree(ledger, record, names)
 
     await site.in_accounts(system, streams, work, count)
