@@ -37,7 +37,7 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import items_of, one_sample, require
+from symphony_doctor.internal_api import items_of, node_of, one_sample, require
 
 from ..common.trust import account_flaw, validity
 from ..common.wording import AT_RISK, DIVIDED, account_words, listing, short_key, token_words, verb
@@ -102,8 +102,7 @@ def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _blames(cluster: Cluster, name: str, account: str) -> bool:
     """Return whether a server names the account as the reason why it is not healthy."""
-    node = cluster.node(name)
-    health = node.health if node is not None else None
+    health = node_of(cluster, name).health
     return isinstance(health, Seen) and any(account in problem for problem in health.value.problems)
 
 

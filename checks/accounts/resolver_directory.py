@@ -24,7 +24,7 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_of, require
 
 from ..remedies.commands import edit, read_log
 
@@ -119,8 +119,7 @@ def _not_writable(cluster: Cluster, node: str, events: list[LogEvent]) -> Findin
 
 def _give_back(cluster: Cluster, node: str, directory: str) -> Remedy:
     """Give the directory to the owner of the store, which the server made itself."""
-    there = cluster.node(node)
-    store = there.store if there is not None else None
+    store = node_of(cluster, node).store
     model = store.value.path if isinstance(store, Seen) else directory.rpartition("/")[0] or "/"
     return Remedy(
         f"On {node}, make the user that runs Symphony the owner of the resolver directory. Missing JWTs then arrive "

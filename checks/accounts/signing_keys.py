@@ -19,7 +19,7 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_of, require
 
 from ..common.trust import account_issuers, accounts_with_streams, partly_listed_keys, retired_keys
 from ..common.wording import DIVIDED, account_words, listing, short_key, verb
@@ -136,8 +136,7 @@ def _copy_operator(nodes: list[str], model: str) -> Remedy:
 
 
 def _has_key_in_file(cluster: Cluster, name: str, key: str) -> bool:
-    node = cluster.node(name)
-    config = node.nats_config if node is not None else None
+    config = node_of(cluster, name).nats_config
     return isinstance(config, Seen) and any(
         isinstance(each.value, Token) and key in each.value.signing_keys for each in config.value.operators
     )

@@ -6,18 +6,14 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 from symphony_doctor.api import Cluster, Gap, Iterator, Missing, Node, Seen, State
-from symphony_doctor.internal_api import items_of, read_at
+from symphony_doctor.internal_api import items_of, node_of, read_at
 
 
 def is_young(cluster: Cluster, name: str, seconds: float) -> bool:
     """Return whether a node's server started less than so many seconds ago."""
-    node = cluster.node(name)
-    return (
-        node is not None
-        and isinstance(node.server, Seen)
-        # a server whose clock is ahead is not young for ever
-        and abs(read_at(cluster, node.server) - node.server.value.started_at) < seconds
-    )
+    server = node_of(cluster, name).server
+    # a server whose clock is ahead is not young for ever
+    return isinstance(server, Seen) and abs(read_at(cluster, server) - server.value.started_at) < seconds
 
 
 def electing(cluster: Cluster, seconds: float) -> Iterator[Gap]:

@@ -23,6 +23,7 @@ from symphony_doctor.internal_api import reported_at, require
 
 from ..remedies.commands import show
 from .retention import led_state
+from .samples import earlier_sample
 from .wording import LESS_REDUNDANT
 
 UNUSABLE = (
@@ -108,7 +109,7 @@ def deliveries(cluster: Cluster) -> Iterator[Reader]:
 
 def earlier_deliveries(cluster: Cluster) -> dict[tuple[str, str, str], Delivery]:
     """Return the position of each consumer in the earlier sample."""
-    every = led_consumers(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    every = led_consumers(earlier_sample(cluster))
     return {consumer_key(each): each.delivery for _, each in every if each.delivery is not None}
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.api import Cluster, Seen, name_of_peer, peer_id
+from symphony_doctor.internal_api import meta_view
 
 
 def former_name(cluster: Cluster, name: str) -> str | None:
@@ -30,7 +31,7 @@ def _peers(cluster: Cluster) -> dict[str, str | None]:
             for peer in node.store.value.meta.value.peers:
                 found.setdefault(peer, None)
     for node in cluster.nodes:
-        view = node.jetstream.value.meta if isinstance(node.jetstream, Seen) else None
+        view = meta_view(node)
         for replica in view.replicas if view is not None else ():
             found[replica.peer or peer_id(replica.name)] = replica.name if replica.has_name else None
     return found

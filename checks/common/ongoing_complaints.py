@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -22,6 +21,8 @@ from symphony_doctor.api import (
     known,
 )
 from symphony_doctor.internal_api import read_at, timing
+
+from .wording import time_words
 
 FEWEST = 3
 """Lines that make a complaint more than a coincidence."""
@@ -70,8 +71,7 @@ def current_logs(cluster: Cluster) -> tuple[dict[str, Seen[tuple[Log, ...]]], tu
             logs[name] = Seen(current, seen.where, read_at=seen.read_at)
         else:
             last = max(log.last_at or 0.0 for log in seen.value)
-            end = f"{datetime.fromtimestamp(last, UTC):%Y-%m-%d %H:%M} UTC"
-            why = f"its log ends at {end}, so it does not show the current state"
+            why = f"its log ends at {time_words(last)}, so it does not show the current state"
             ended.append(Gap(name, Missing(State.NOT_ASKED, why, seen.where)))
     return logs, (*gaps, *ended)
 

@@ -13,11 +13,10 @@ from symphony_doctor.api import (
     Missing,
     Node,
     Reason,
-    Route,
     Seen,
     is_address,
 )
-from symphony_doctor.internal_api import items_of
+from symphony_doctor.internal_api import items_of, route_addresses, routes_between
 
 _REFUSED_WITHIN = 2.0
 """Seconds in which a busy server reads that its route was refused."""
@@ -59,11 +58,7 @@ def route_port(node: Node) -> int | None:
 
 def address_of(cluster: Cluster, name: str) -> str | None:
     """Return the route address of a node, as any node is configured with it."""
-    for node in cluster.nodes:
-        for route in items_of(node.configured_routes):
-            if route.targets == (name,):
-                return route.address
-    return None
+    return next(iter(route_addresses(cluster, name)), None)
 
 
 def are_connected(one: Node, other: Node) -> bool:
@@ -91,16 +86,16 @@ def nodes_apart(cluster: Cluster, names: Collection[str]) -> tuple[str, ...]:
 
 def _has_route(one: Node, other: Node) -> bool:
     # a server lists a route from the greeting on, also while the other end's refusal of its login is on the way
-    may_be_refused = isinstance(other.routes, Seen) and not _routes(other, one)
+    may_be_refused = isinstance(other.routes, Seen) and not routes_between(other, one)
     return any(
         not may_be_refused or not route.details or any(each.age >= _REFUSED_WITHIN for each in route.details)
-        for route in _routes(one, other)
+        for route in routes_between(one, other)
     )
 
 
 def is_dialled(one: Node, other: Node) -> bool:
     """Return whether a server has connected to another one by itself (ROUTEZ, ``is_configured``)."""
-    return any(route.configured for route in _routes(one, other))
+    return any(route.configured for route in routes_between(one, other))
 
 
 def is_open(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
@@ -129,12 +124,6 @@ def _ends(cluster: Cluster, name: str, route: ConfiguredRoute) -> Iterator[tuple
         other = cluster.node(target)
         if node is not None and other is not None and not other.is_down:
             yield node, other
-
-
-def _routes(one: Node, other: Node) -> list[Route]:
-    if not isinstance(one.routes, Seen) or not isinstance(other.server_name, Seen):
-        return []
-    return [route for route in one.routes.value if route.remote_name == other.server_name.value]
 
 
 def host_of(address: str) -> str:

@@ -5,17 +5,21 @@ from __future__ import annotations
 from symphony_doctor.api import Cluster, Replica, Seen, StreamState, UpstreamState
 
 
+def earlier_sample(cluster: Cluster) -> Cluster:
+    """Return the earlier sample, to measure a change. If there is none, the result has no nodes."""
+    return cluster.earlier.value if isinstance(cluster.earlier, Seen) else Cluster(cluster.observed_at, "", ())
+
+
 def seconds_between(cluster: Cluster) -> float:
     """Return the seconds between the two samples; 0 where there is one alone."""
-    earlier = cluster.earlier
-    return cluster.observed_at - earlier.value.observed_at if isinstance(earlier, Seen) else 0.0
+    return cluster.observed_at - earlier_sample(cluster).observed_at
 
 
 def states_before(cluster: Cluster) -> dict[tuple[str, str], StreamState]:
     """Return what the leader of each stream reported in the earlier sample, by account and name of the stream."""
     return {
         (stream.account, stream.name): stream.state
-        for stream in (cluster.earlier.value.streams if isinstance(cluster.earlier, Seen) else ())
+        for stream in earlier_sample(cluster).streams
         if stream.by_leader and stream.state is not None
     }
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import TypeVar
 
-from symphony_doctor.api import Cluster, Evidence, Gap, Missing, Node, Seen, State, known
+from symphony_doctor.api import Cluster, Evidence, Gap, Missing, Node, Seen, State
+from symphony_doctor.internal_api import require
 
 T = TypeVar("T")
 
@@ -17,8 +18,6 @@ def terminating(node: Node) -> Missing | None:
     return None
 
 
-def known_of_staying(
-    cluster: Cluster, read: Callable[[Node], Evidence[T]]
-) -> tuple[dict[str, Seen[T]], tuple[Gap, ...]]:
-    """Read settings as ``known`` does, with a gap for each node whose pod terminates."""
-    return known(cluster, lambda node: terminating(node) or read(node))
+def require_staying(cluster: Cluster, read: Callable[[Node], Evidence[T]]) -> Generator[Gap, None, dict[str, Seen[T]]]:
+    """Read settings as ``require`` does, with a gap for each node whose pod terminates."""
+    return require(cluster, lambda node: terminating(node) or read(node))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import TypeVar
@@ -181,3 +182,10 @@ def account_words(cluster: Cluster, key: str) -> str:
     """Name an account for people: its name where one is known, and its key."""
     account = cluster.account(key)
     return f"{account.name} ({short_key(key)})" if account is not None and account.name else short_key(key)
+
+
+def release_order(version: str) -> tuple[list[int], bool, list[int], str]:
+    """Return the key that sorts versions. A pre-release comes before its release."""
+    release, _, rest = version.partition("-")
+    numbers = [[int(each) for each in re.findall(r"[0-9]{1,9}", part)] for part in (release, rest)]
+    return numbers[0], not rest, numbers[1], rest

@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import items_of, require
+from symphony_doctor.internal_api import require, route_addresses
 
 from ..common.wording import listing, verb
 from ..remedies.commands import configure, edit
@@ -154,12 +154,7 @@ def _client_addresses(cluster: Cluster, node: Node) -> tuple[_Address, ...]:
     VARZ, which is the one that the server advertises.
     """
     port = _client_port(node)
-    hosts: list[str | None] = [
-        _split(route.address, None)[0]
-        for other in cluster.nodes
-        for route in items_of(other.configured_routes)
-        if route.targets == (node.name,)
-    ]
+    hosts: list[str | None] = [_split(each, None)[0] for each in route_addresses(cluster, node.name)]
     if isinstance(node.nats_config, Seen):
         listen = node.nats_config.value.client
         hosts.append(listen.host if listen is not None else None)

@@ -24,7 +24,7 @@ from symphony_doctor.api import (
     differences,
 )
 
-from ..common.terminating import known_of_staying, terminating
+from ..common.terminating import require_staying, terminating
 from ..common.wording import IDENTITY, Settings, comparable_secrets, listing
 from ..remedies.commands import configure, edit
 
@@ -57,8 +57,7 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
-    values, gaps = known_of_staying(cluster, lambda node: node.symphony_config)
-    yield from gaps
+    values = yield from require_staying(cluster, lambda node: node.symphony_config)
     # a group without keys sets nothing: the same as no group
     settings = {
         node: tuple(each for each in seen.value.settings if each.shown != "{}") for node, seen in values.items()
@@ -145,8 +144,7 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
-    values, gaps = known_of_staying(cluster, lambda node: node.nats_config)
-    yield from gaps
+    values = yield from require_staying(cluster, lambda node: node.nats_config)
     settings = {node: tuple(map(_comparable, seen.value.settings)) for node, seen in values.items()}
     settings, incomparable = comparable_secrets(
         settings, {node: seen.value.fingerprints for node, seen in values.items()}

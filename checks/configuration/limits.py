@@ -24,7 +24,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import one_sample, require
 
 from ..common.streams import largest_reservations
-from ..common.terminating import known_of_staying
+from ..common.terminating import require_staying
 from ..common.wording import IDENTITY, differing, listing, size_setting
 from ..remedies.commands import copy_key, edit
 
@@ -65,12 +65,10 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows the limits of every server.
     """
-    configs, gaps = known_of_staying(
+    configs = yield from require_staying(
         cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem", "jetstream.max_file")
     )
-    yield from gaps
-    live, gaps = known_of_staying(cluster, lambda node: node.jetstream)
-    yield from gaps
+    live = yield from require_staying(cluster, lambda node: node.jetstream)
     # a node whose JetStream is off has no limits: that is CF002's
     blocks = {
         node: (Seen(block.max_memory, block.where), Seen(block.max_file, block.where))

@@ -24,7 +24,7 @@ from symphony_doctor.api import (
     SymphonyConfig,
     check,
 )
-from symphony_doctor.internal_api import items_of, require
+from symphony_doctor.internal_api import require, route_addresses
 
 from ..common.route_targets import host_of
 from ..common.wording import listing
@@ -194,15 +194,7 @@ def _all_on_one_host(routes: list[frozenset[tuple[str, int]]]) -> bool:
 
 def _route_hosts(cluster: Cluster, name: str) -> frozenset[str]:
     """Return the hosts at which the others' routes find a node: of loopback every host has its own."""
-    return (
-        frozenset(
-            host_of(route.address).lower()
-            for node in cluster.nodes
-            for route in items_of(node.configured_routes)
-            if route.targets == (name,)
-        )
-        - LOOPBACK_HOSTS
-    )
+    return frozenset(host_of(each).lower() for each in route_addresses(cluster, name)) - LOOPBACK_HOSTS
 
 
 def _listen_hosts(config: NatsConfig) -> frozenset[str]:

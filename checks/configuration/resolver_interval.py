@@ -20,7 +20,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import timing
 
-from ..common.terminating import known_of_staying
+from ..common.terminating import require_staying
 from ..common.wording import differing, listing
 from ..remedies.commands import configure
 
@@ -47,8 +47,7 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
 
     Verify: `symphony-doctor run` with all nodes' directories shows no CF005.
     """
-    configs, gaps = known_of_staying(cluster, lambda node: node.configured("resolver.type", "resolver.interval"))
-    yield from gaps
+    configs = yield from require_staying(cluster, lambda node: node.configured("resolver.type", "resolver.interval"))
     intervals = {
         node: Seen(resolver.interval or timing.RESOLVER_SYNC, resolver.where)
         for node, seen in configs.items()

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_of, require
 
 from ..common.trust import DAY, account_flaw, operator_flaw, validity
 from ..common.wording import listing, short_key, token_words
@@ -209,8 +209,7 @@ def _renewal(cluster: Cluster, token: Token, key: str, holding: tuple[str, ...])
 
 def _has_renewed_operator(cluster: Cluster, name: str, old: Token) -> bool:
     """Return whether nats.config has a JWT of the operator that expires later than the one in use."""
-    node = cluster.node(name)
-    config = node.nats_config if node is not None else None
+    config = node_of(cluster, name).nats_config
     renewed = [
         located.value
         for located in (config.value.operators if isinstance(config, Seen) else ())

@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import one_sample, timing
 
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
 from ..common.cuts import Cut, Limit, find_cut
@@ -85,7 +85,7 @@ def lb_connections_cut(
 
 def _ping_interval(server: Server) -> float:
     """Return the seconds between the pings of a server, or its default."""
-    return float(dict(server.settings).get("ping_interval", "").removesuffix("s") or 0) or 120.0
+    return float(dict(server.settings).get("ping_interval", "").removesuffix("s") or 0) or timing.PING
 
 
 def _cut(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 
 from symphony_doctor.api import (
     AnyStep,
@@ -24,11 +24,12 @@ from symphony_doctor.api import (
     is_account_key,
     on_each,
 )
+from symphony_doctor.internal_api import by_key
 
 from ..common.handshakes import TLS, handshake_cause
 from ..common.ongoing_complaints import Complaint, current_logs, ongoing_complaints
 from ..common.wording import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, account_words, listing, verb
-from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, probe_port, read_log, show
+from ..remedies.commands import CHECK_SERVERS, LIST_SERVERS, REPORT_JETSTREAM, probe_port, read_log, show
 
 _QUORUM = (
     Because("QU001", Same.CLUSTER),
@@ -69,11 +70,7 @@ def log_quorum_wait(
 
     Verify: the log contains 'Cluster ready', and no such line after it.
     """
-    logs, gaps = current_logs(cluster)
-    yield from gaps
-    found = list(
-        ongoing_complaints(cluster, logs, LogKind.QUORUM, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds)
-    )
+    found = yield from _ongoing(cluster, LogKind.QUORUM, lasts_seconds, silent_seconds)
     if not found:
         return
     nodes = _nodes(found)
@@ -88,13 +85,7 @@ def log_quorum_wait(
         subject=Subject("cluster", "quorum in the log"),
         nodes=nodes,
         evidence=tuple(each.entry("no such lines after the quorum is reached") for each in found),
-        remedies=(
-            Remedy(
-                "Check which servers are up and connected, with system-account credentials",
-                (LIST_SERVERS, REPORT_JETSTREAM),
-            ),
-            _read_on(nodes),
-        ),
+        remedies=(CHECK_SERVERS, _read_on(nodes)),
     )
 
 
@@ -137,13 +128,8 @@ def log_account_jetstream(
 
     Verify: the operation succeeds, and the log shows no new lines of this kind.
     """
-    logs, gaps = current_logs(cluster)
-    yield from gaps
-    by_account: dict[str, list[Complaint]] = {}
-    for each in ongoing_complaints(
-        cluster, logs, LogKind.ACCOUNT, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds
-    ):
-        by_account.setdefault(_account_key(cluster, each.event.about), []).append(each)
+    every = yield from _ongoing(cluster, LogKind.ACCOUNT, lasts_seconds, silent_seconds)
+    by_account = by_key((_account_key(cluster, each.event.about), each) for each in every)
     for account, found in sorted(by_account.items()):
         nodes = _nodes(found)
         name = f"account {account_words(cluster, account)}" if account else "an unnamed account"
@@ -212,13 +198,8 @@ def log_kv_create_failed(
 
     Verify: `nats stream info KV_<bucket>` shows the stream with its replicas.
     """
-    logs, gaps = current_logs(cluster)
-    yield from gaps
-    by_bucket: dict[str, list[Complaint]] = {}
-    for each in ongoing_complaints(
-        cluster, logs, LogKind.BUCKET, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds
-    ):
-        by_bucket.setdefault(each.event.about, []).append(each)
+    every = yield from _ongoing(cluster, LogKind.BUCKET, lasts_seconds, silent_seconds)
+    by_bucket = by_key((each.event.about, each) for each in every)
     for bucket, found in sorted(by_bucket.items()):
         nodes = _nodes(found)
         stream = f"KV_{bucket}" if bucket else "a bucket that the line does not name"
@@ -286,13 +267,8 @@ def log_route_errors(
 
     Verify: `nats server list` shows the same number of routes for every server.
     """
-    logs, gaps = current_logs(cluster)
-    yield from gaps
-    by_reason: dict[str, list[Complaint]] = {}
-    for each in ongoing_complaints(
-        cluster, logs, LogKind.ROUTE, lasts_seconds=lasts_seconds, silent_seconds=silent_seconds
-    ):
-        by_reason.setdefault(TLS if each.event.about.startswith(TLS) else each.event.about, []).append(each)
+    every = yield from _ongoing(cluster, LogKind.ROUTE, lasts_seconds, silent_seconds)
+    by_reason = by_key((TLS if each.event.about.startswith(TLS) else each.event.about, each) for each in every)
     for reason, found in sorted(by_reason.items()):
         nodes = _nodes(found)
         cause, stating = handshake_cause(found) or (None, found)
@@ -325,6 +301,12 @@ _REASONS = {
     "unreachable": "the address does not respond",
     "refused": "the remote server refuses them",
 }
+
+
+def _ongoing(cluster: Cluster, kind: LogKind, lasts: float, silent: float) -> Generator[Gap, None, list[Complaint]]:
+    logs, gaps = current_logs(cluster)
+    yield from gaps
+    return list(ongoing_complaints(cluster, logs, kind, lasts_seconds=lasts, silent_seconds=silent))
 
 
 def _port_probes(nodes: tuple[str, ...], peers: Iterable[str]) -> Iterator[Remedy]:

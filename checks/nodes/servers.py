@@ -34,11 +34,21 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import one_sample, require
 
 from ..common.clocks import THIS_MACHINE, Clock, electing, odd_clocks
-from ..common.wording import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, STORE_FAILS, STORE_OUTDATED, differing, listing, verb
+from ..common.samples import earlier_sample
+from ..common.wording import (
+    DIVIDED,
+    LESS_REDUNDANT,
+    SLOW_SERVER,
+    STORE_FAILS,
+    STORE_OUTDATED,
+    differing,
+    listing,
+    release_order,
+    verb,
+)
 from ..remedies.commands import LIST_SERVERS, option, report, restart
 
 _DAY, _HOUR = 86_400, 3600
-_MOST_DIGITS = 20
 
 
 @check(
@@ -94,7 +104,7 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
     """
     values = yield from require(cluster, lambda node: node.health)
     young = {gap.node: gap for gap in electing(cluster, settling_seconds)}
-    earlier = known(cluster.earlier.value, lambda node: node.health)[0] if isinstance(cluster.earlier, Seen) else {}
+    earlier = known(earlier_sample(cluster), lambda node: node.health)[0]
     for node, seen in sorted(values.items()):
         before = earlier[node].value if node in earlier else None
         problems = _lasting_problems(seen.value, before)
@@ -211,10 +221,10 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
     grouped = groups(values, lambda version: version)
     if len(grouped) < 2:  # noqa: PLR2004 - one version is none too many
         return
-    newest = max(versions.values(), key=_release)
+    newest = max(versions.values(), key=release_order)
     behind = tuple(sorted(node for node, version in versions.items() if version != newest))
     yield Finding(
-        title=f"The servers run different versions: {listing(sorted(set(versions.values()), key=_release))}",
+        title=f"The servers run different versions: {listing(sorted(set(versions.values()), key=release_order))}",
         detail=f"{listing(behind)} {verb(len(behind), 'runs', 'run')} an older version than the other nodes.",
         subject=Subject("cluster", "version"),
         nodes=differing(grouped),
@@ -226,16 +236,6 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
                 Risk.DISRUPTIVE,
             ),
         ),
-    )
-
-
-def _release(version: str) -> tuple[tuple[int, ...], bool, str]:
-    """Order versions: by their numbers, a pre-release before its release."""
-    numbers, _, rest = version.partition("-")
-    return (
-        tuple(int(part) for part in numbers.split(".") if part.isdecimal() and len(part) < _MOST_DIGITS),
-        not rest,
-        rest,
     )
 
 

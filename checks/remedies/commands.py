@@ -102,6 +102,11 @@ def read_log(nodes: Iterable[str], lines: int) -> tuple[AnyStep, ...]:
     return on_each(nodes, ReadLog(lines))
 
 
+CHECK_SERVERS = Remedy(
+    "Check which servers are up and connected, with system-account credentials", (LIST_SERVERS, REPORT_JETSTREAM)
+)
+
+
 def one_by_one(nodes: Iterable[str], *commands: AnyStep, wait: AnyStep = WAIT) -> tuple[AnyStep, ...]:
     """Return the commands for each of some nodes; between two nodes the cluster becomes healthy again."""
     every = tuple(nodes)

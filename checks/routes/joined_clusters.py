@@ -20,7 +20,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import by_key, gaps_of, items_of
+from symphony_doctor.internal_api import by_key, gaps_of, items_of, node_of
 
 from ..common.wording import listing, verb
 from ..remedies.commands import PREPARED_START, STOP, WAIT, open_file
@@ -116,8 +116,7 @@ def _separate(cluster: Cluster, configured: list[tuple[str, ConfiguredRoute]], n
 
 
 def _edits(cluster: Cluster, name: str, addresses: list[str]) -> Iterator[AnyStep]:
-    node = cluster.node(name)
-    config = node.nats_config if node is not None else None
+    config = node_of(cluster, name).nats_config
     path = config.value.path if isinstance(config, Seen) else "nats.config"
     for address in addresses:
         yield open_file(path, change=SettingChange("cluster.routes", "remove", address))

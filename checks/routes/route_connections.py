@@ -21,10 +21,10 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import gaps_of, require, timing
+from symphony_doctor.internal_api import gaps_of, items_of, node_of, require, timing
 
 from ..common.route_pools import RouteEnd, counted_routes, expected_connections, lacks_connections, route_ends
-from ..common.samples import seconds_between
+from ..common.samples import earlier_sample, seconds_between
 from ..common.wording import DIVIDED, ISOLATED, SLOW_SERVER, account_words, listing
 from ..remedies.commands import report, restart
 from ..remedies.network import pings, port_probes
@@ -140,7 +140,7 @@ def route_slow(
     Verify: `nats server report routes` shows short round trips.
     """
     yield from _gaps(cluster)
-    earlier = route_ends(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    earlier = route_ends(earlier_sample(cluster))
     before = {(end.node.name, end.route.remote_id): _round_trip(end.route) for pair in earlier for end in pair}
     for pair in route_ends(cluster):
         one, other = (end.node.name for end in pair)
@@ -181,8 +181,7 @@ def _lasts(cluster: Cluster, end: RouteEnd, now: RouteConnection, least_bytes: i
     """Tell whether a backlog was in the earlier sample too, and drains slowly. One sample alone is a suspicion."""
     if not isinstance(cluster.earlier, Seen):
         return True
-    node = cluster.earlier.value.node(end.node.name)
-    routes = node.routes.value if node is not None and isinstance(node.routes, Seen) else ()
+    routes = items_of(node_of(earlier_sample(cluster), end.node.name).routes)
     same = (each for route in routes if route.remote_id == end.route.remote_id for each in route.details)
     before = next((each for each in same if each.number == now.number), None)
     if before is None or before.pending_bytes < least_bytes:

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
-from symphony_doctor.internal_api import items_of, one_sample, require
+from symphony_doctor.internal_api import items_of, node_of, one_sample, require
 
 from ..common.route_pools import lacks_connections, route_ends
 from ..common.route_targets import (
@@ -214,10 +214,9 @@ def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tup
 
 def _never_met(cluster: Cluster, node: Node, name: str) -> bool:
     """Tell whether two servers that are up are not connected, while neither is configured with a route to the other."""
-    other = cluster.node(name)
+    other = node_of(cluster, name)
     return (
-        other is not None
-        and node.is_up
+        node.is_up
         and other.is_up
         and isinstance(node.routes, Seen)
         and isinstance(other.routes, Seen)
@@ -312,7 +311,7 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
     for address, routes in sorted(failing.items()):
         targets = routes[0][1].targets
         listing_nodes = tuple(name for name, _, _ in routes)
-        down = bool(targets) and all(_is_down(cluster, target) for target in targets)
+        down = bool(targets) and all(node_of(cluster, target).is_down for target in targets)
         whose = " or ".join(targets) or "an unknown node"
         yield Finding(
             title=(
@@ -426,8 +425,3 @@ def _is_overloaded(cluster: Cluster, route: ConfiguredRoute, probe: Missing) -> 
             node.is_up and isinstance(node.routes, Missing) and node.routes.state is State.TIMED_OUT for node in targets
         )
     )
-
-
-def _is_down(cluster: Cluster, name: str) -> bool:
-    node = cluster.node(name)
-    return node is not None and node.is_down

@@ -15,7 +15,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import gaps_of
+from symphony_doctor.internal_api import gaps_of, node_of
 
 from ..common.route_targets import former_address, route_port, wrong_routes
 from ..common.wording import listing, verb
@@ -87,8 +87,7 @@ def _moved(cluster: Cluster) -> Iterator[Finding]:
             )
     for (address, moved), entries in sorted(stale.items()):
         nodes = tuple(entry.source for entry in entries)
-        there = cluster.node(moved)
-        port = route_port(there) if there is not None else None
+        port = route_port(node_of(cluster, moved))
         yield Finding(
             title=f"The route of {listing(nodes)} to {moved} is out of date: {address}",
             detail=f"{moved} now listens on port {port}. If {moved} restarts alone, the others cannot connect to it.",

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 from msgspec.structs import replace
 from symphony_doctor.api import (
     LOOPBACK_HOSTS,
@@ -31,7 +29,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import one_sample, require
 
-from ..common.wording import DOWN, SLOW_SERVER, listing, verb
+from ..common.wording import DOWN, SLOW_SERVER, listing, release_order, verb
 from ..remedies.commands import WAIT, one_by_one, probe_address
 
 _NO_VERSION = Missing.of(Reason.LACKS, name="/api/v1/health", detail="value that is recognizably Symphony's version")
@@ -64,7 +62,7 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from (Gap(node, _NO_VERSION) for node in lacking)
     elif lacking:
         yield Gap(None, _NO_VERSION)
-    ordered = sorted(set(versions.values()), key=_release)
+    ordered = sorted(set(versions.values()), key=release_order)
     if len(ordered) <= 1:
         return
     behind = tuple(node for node, version in versions.items() if version != ordered[-1])
@@ -83,13 +81,6 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
         ),
     )
-
-
-def _release(version: str) -> tuple[list[int], bool, list[int], str]:
-    """Order versions by their numbers, a pre-release before its release."""
-    release, _, rest = version.partition("-")
-    numbers = [[int(each) for each in re.findall(r"[0-9]{1,9}", part)] for part in (release, rest)]
-    return numbers[0], not rest, numbers[1], rest
 
 
 @one_sample("a load balancer can lead the next connection to another node")

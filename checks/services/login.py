@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 
 from msgspec import Struct
 from symphony_doctor.api import (
@@ -22,8 +22,8 @@ from symphony_doctor.api import (
     Subject,
     SymphonyConfig,
     check,
-    known,
 )
+from symphony_doctor.internal_api import require
 
 from ..common.wording import listing
 from ..remedies.commands import edit
@@ -50,8 +50,7 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `GET /api/v1/roles` as an ordinary user does not return symphony-admin.
     """
-    configs, gaps = _configured(cluster, "rbac")
-    yield from gaps
+    configs = yield from _configured(cluster, "rbac")
     found = {node: config for node, config in configs.items() if all(_is_empty(config, key) for key in _ADMINISTRATORS)}
     if not found:
         return
@@ -139,8 +138,7 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: log in with a browser, and with `cirata login`.
     """
-    configs, gaps = _configured(cluster, "oidc")
-    yield from gaps
+    configs = yield from _configured(cluster, "oidc")
     found: dict[_Doubt, list[str]] = {}
     for node, config in configs.items():
         for doubt in _doubts(config):
@@ -186,9 +184,9 @@ def _entry(node: str, config: SymphonyConfig, doubt: _Doubt) -> EvidenceEntry:
     return EvidenceEntry(node, _where(config, doubt.key), doubt.expected, setting.shown if setting else "not set")
 
 
-def _configured(cluster: Cluster, block: str) -> tuple[dict[str, SymphonyConfig], tuple[Gap, ...]]:
+def _configured(cluster: Cluster, block: str) -> Generator[Gap, None, dict[str, SymphonyConfig]]:
     """Return the files that have a block. An instance that still shows the setup wizard has no settings yet."""
-    configs, gaps = known(cluster, lambda node: node.symphony_config)
+    configs = yield from require(cluster, lambda node: node.symphony_config)
     found = {
         node: seen.value
         for node, seen in configs.items()
@@ -196,8 +194,8 @@ def _configured(cluster: Cluster, block: str) -> tuple[dict[str, SymphonyConfig]
         if (whole := seen.value.setting(block)) is None or whole.shown == "{}"
     }
     if configs and not found:
-        gaps = (*gaps, Gap(None, Missing.of(Reason.LACKS, name=_FILE, detail=f"{block} block")))
-    return found, gaps
+        yield Gap(None, Missing.of(Reason.LACKS, name=_FILE, detail=f"{block} block"))
+    return found
 
 
 def _is_empty(config: SymphonyConfig, key: str) -> bool:

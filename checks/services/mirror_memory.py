@@ -18,7 +18,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import one_sample
 
-from ..common.terminating import known_of_staying
+from ..common.terminating import require_staying
 from ..common.wording import IDENTITY, listing, size_setting, verb
 from ..remedies.commands import edit, restart
 
@@ -50,10 +50,10 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows a memory limit for every server.
     """
-    configs, gaps = known_of_staying(cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem"))
-    yield from gaps
-    live, gaps = known_of_staying(cluster, lambda node: node.jetstream)
-    yield from gaps
+    configs = yield from require_staying(
+        cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem")
+    )
+    live = yield from require_staying(cluster, lambda node: node.jetstream)
     blocks = {node: block for node, seen in configs.items() if (block := seen.value.jetstream) and block.enabled}
     places = {node: seen.where for node, seen in live.items() if seen.value.enabled and seen.value.max_memory == 0}
     places |= {node: block.where for node, block in blocks.items() if block.max_memory == 0}

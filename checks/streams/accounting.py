@@ -51,6 +51,7 @@ from ..common.retention import (
     removes_acknowledged,
     setting,
 )
+from ..common.samples import earlier_sample
 from ..common.streams import subject_of
 from ..common.subjects import selects_all, stored_subjects
 from ..common.wording import AT_RISK, account_words, by_server_name, listing, verb
@@ -93,7 +94,7 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
     gaps = tuple(delivery_gaps(cluster))
     yield from gaps
     readers = _by_stream(cluster)
-    before = _by_stream(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else {}
+    before = _by_stream(earlier_sample(cluster))
     for key, own in readers.items():
         stream, state = own[0].stream, own[0].state
         # the hidden consumers of mirrors, and consumers without a leader, count too
@@ -279,7 +280,7 @@ def consumer_ahead(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats consumer info STREAM CONSUMER` shows a last delivered stream sequence that the stream has.
     """
     yield from delivery_gaps(cluster)
-    earlier = deliveries(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    earlier = deliveries(earlier_sample(cluster))
     before = {consumer_key(each.consumer): each.delivery.sequence for each in earlier}
     for each in deliveries(cluster):
         # a busy consumer is ahead of a state that was read before its own

@@ -15,7 +15,6 @@ from symphony_doctor.api import (
     Reason,
     Remedy,
     Same,
-    Seen,
     Severity,
     Subject,
     check,
@@ -38,7 +37,7 @@ from ..common.consumers import (
     reported_consumers,
 )
 from ..common.ongoing_complaints import duration
-from ..common.samples import seconds_between
+from ..common.samples import earlier_sample, seconds_between
 from ..common.wording import (
     DIVIDED,
     DOWN,
@@ -83,7 +82,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
     Verify: `nats consumer info STREAM CONSUMER` shows fewer outstanding acks than the maximum.
     """
     yield from consumer_gaps(cluster)
-    samples = reported_consumers(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else ()
+    samples = reported_consumers(earlier_sample(cluster))
     earlier = {consumer_key(each): each for _, each in samples}
     for node, each in led_consumers(cluster):
         if each.is_paused or not each.waiting or not 0 < each.limit <= each.unacknowledged:

@@ -34,7 +34,7 @@ from symphony_doctor.internal_api import require, timing
 from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
 from ..common.wording import DIVIDED, ISOLATED, LESS_REDUNDANT, listing, verb
-from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM, lost_peers, remove_peer, rescue
+from ..remedies.commands import CHECK_SERVERS, lost_peers, remove_peer, rescue
 from ..remedies.replacing import form_again, has_no_stream
 
 _PACKETS = (1472, 1172)
@@ -44,9 +44,6 @@ _META_LEADER = Subject("cluster", "meta leader")
 _NO_LEADER = (
     "The meta group has no leader",
     "Streams cannot be created or changed until a majority of the peers is up and connected.",
-)
-_CHECK_SERVERS = Remedy(
-    "Check which servers are up and connected, with system-account credentials", (LIST_SERVERS, REPORT_JETSTREAM)
 )
 
 
@@ -129,7 +126,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         evidence=evidence,
         remedies=(
             *(_try_packets(cluster, without[0]) if len(named) == 1 else ()),
-            _CHECK_SERVERS,
+            CHECK_SERVERS,
             # behind a gateway that is down, the other peers may have a leader: a forced quorum would be a second one
             *((rescue(len(leaders) // 2 + 1, lost_peers(cluster)),) if is_alone else ()),
         ),
@@ -147,7 +144,7 @@ def _by_listings(cluster: Cluster) -> Iterator[Finding]:
             subject=_META_LEADER,
             nodes=tuple(node.name for node in cluster.nodes if node.is_up),
             evidence=(EvidenceEntry(refused[0].where, "STREAM.LIST", "the streams of the account", refused[0].why),),
-            remedies=(_CHECK_SERVERS,),
+            remedies=(CHECK_SERVERS,),
         )
 
 

@@ -13,13 +13,12 @@ from symphony_doctor.api import (
     RaftLog,
     Remedy,
     Same,
-    Seen,
     Severity,
     Subject,
     check,
     size_words,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_of, reported_streams, require
 
 from ..common.wording import DOWN, SLOW_SERVER, STORE_OUTDATED, listing, verb
 from ..remedies.commands import REPORT_JETSTREAM, read_log
@@ -124,7 +123,6 @@ def _large_logs(cluster: Cluster, node: str, logs: list[RaftLog], most: int) -> 
 
 
 def _owner(cluster: Cluster, name: str, log: RaftLog) -> str:
-    node = cluster.node(name)
-    streams = node.jetstream.value.streams if node is not None and isinstance(node.jetstream, Seen) else ()
+    streams = reported_streams(node_of(cluster, name))
     stream = next((each.config.name for each in streams if each.raft_group == log.group), None)
     return f"stream {stream}" if stream else f"group {log.group}" if log.account else "the meta group"

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import is_new, read_at, reported_at, require, timing
+from symphony_doctor.internal_api import is_new, node_of, read_at, reported_at, require, timing
 
 from ..common.clocks import is_young
 from ..common.samples import is_catching_up, replica_before, seconds_between, states_before, trend
@@ -195,7 +195,7 @@ def _replica_remedies(
     *,
     absent: bool,
 ) -> tuple[Remedy, ...]:
-    down = tuple(name for name in nodes if (node := cluster.node(name)) is not None and node.is_down)
+    down = tuple(name for name in nodes if node_of(cluster, name).is_down)
     if down:
         return start(down)
     again = resubmit(cluster, stream, "JS003")

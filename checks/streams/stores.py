@@ -34,7 +34,7 @@ from symphony_doctor.api import (
     on_each,
     store_reason,
 )
-from symphony_doctor.internal_api import items_of, one_sample, require
+from symphony_doctor.internal_api import items_of, one_sample, reported_streams, require
 
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, RESTART, open_file, together
@@ -132,11 +132,7 @@ def _cannot_use(node: Node, reason: FatalReason, entries: list[EvidenceEntry]) -
 def _unsupported(cluster: Cluster, node: Node) -> dict[StreamKey, EvidenceEntry]:
     """Return the streams that a server lacks because it is too old for them."""
     found: dict[StreamKey, EvidenceEntry] = {}
-    served = (
-        {StreamKey(each.account, each.config.name) for each in node.jetstream.value.streams}
-        if isinstance(node.jetstream, Seen)
-        else set()
-    )
+    served = {StreamKey(each.account, each.config.name) for each in reported_streams(node)}
     for log in items_of(node.log):
         for event in log.events:
             account, _, name = event.about.partition(" > ")

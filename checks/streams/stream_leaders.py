@@ -17,10 +17,9 @@ from symphony_doctor.api import (
     Stream,
     Subject,
     check,
-    known,
     plural,
 )
-from symphony_doctor.internal_api import gaps_of, is_new, reported_at
+from symphony_doctor.internal_api import gaps_of, is_new, meta_leader, reported_at
 
 from ..common.clocks import electing
 from ..common.samples import seconds_between
@@ -166,9 +165,8 @@ def leader_moves(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _moved_streams(cluster: Cluster, earlier: Cluster) -> Iterator[tuple[str, str, str]]:
     """Yield (which stream, the leader of then, the leader of now)."""
-    before = {(each.account, each.name): each for each in earlier.streams}
     for stream in cluster.streams:
-        then = before.get((stream.account, stream.name))
+        then = earlier.stream(stream.account, stream.name)
         # one that several servers claim to lead is split, which is another problem
         if then is not None and len(then.leaders) == len(stream.leaders) == 1 and then.leaders != stream.leaders:
             what = f"{stream.name} of {account_words(cluster, stream.account)}"
@@ -176,13 +174,6 @@ def _moved_streams(cluster: Cluster, earlier: Cluster) -> Iterator[tuple[str, st
 
 
 def _moved_meta(cluster: Cluster, earlier: Cluster) -> Iterator[tuple[str, str, str]]:
-    then, now = _meta_leaders(earlier), _meta_leaders(cluster)
+    then, now = ({meta_leader(node) for node in each.nodes} - {""} for each in (earlier, cluster))
     if len(then) == len(now) == 1 and then != now:
         yield "meta_cluster", then.pop(), now.pop()
-
-
-def _meta_leaders(cluster: Cluster) -> set[str]:
-    values, _ = known(cluster, lambda node: node.jetstream)
-    return {
-        seen.value.meta.leader for seen in values.values() if seen.value.meta is not None and seen.value.meta.leader
-    }

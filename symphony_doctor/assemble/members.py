@@ -189,14 +189,16 @@ def is_unplaced(member: NodeDraft, routes: RouteMap) -> bool:
     return not routes.leads_to(node.name) and (not reported or member.server_name is None)
 
 
+def _unplaced(members: Iterable[NodeDraft], answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
+    """Return the addresses that did not respond and belong to no node."""
+    placed = {member.node.client_url for member in members}
+    silent = (each for each in answers if each.address and each.server_name is None)
+    return [each for each in silent if each.directory is None and each.address not in placed]
+
+
 def _with_silent(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> list[NodeDraft]:
     """Give the addresses that were asked for and are silent to the nodes that nothing else was heard of."""
-    placed = {member.node.client_url for member in members}
-    silent = [
-        each
-        for each in answers
-        if each.address and each.server_name is None and each.directory is None and each.address not in placed
-    ]
+    silent = _unplaced(members, answers)
     unreachable = [at for at, member in enumerate(members) if member.node.client_url is None]
     if len(silent) == 1 and len(unreachable) == 1:
         members[unreachable[0]] = replace(members[unreachable[0]], node=_with(members[unreachable[0]].node, silent[0]))
@@ -219,16 +221,7 @@ def unreachable_addresses(members: Iterable[NodeDraft], answers: Iterable[Server
     everyone = list(members)
     if any(member.node.client_url is None for member in everyone):
         return ()  # they may be of a node that was not heard: it says so
-    placed = {member.node.client_url for member in everyone}
-    return tuple(
-        each.greeting.why
-        for each in answers
-        if isinstance(each.greeting, Missing)
-        and each.address
-        and each.server_name is None
-        and each.directory is None
-        and each.address not in placed
-    )
+    return tuple(each.greeting.why for each in _unplaced(everyone, answers) if isinstance(each.greeting, Missing))
 
 
 def _take(members: list[NodeDraft], answered: ServerAnswers, name: str) -> bool:

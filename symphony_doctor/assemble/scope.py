@@ -27,37 +27,31 @@ class Scope(Struct, frozen=True):
     @property
     def no_ui(self) -> Missing:
         """Say why a node's UI port was not asked."""
-        if not self.network:
-            return Missing.of(Reason.OFFLINE)
-        return self.no_files
+        return self._unless_offline(self.no_files)
 
     @property
     def no_ui_address(self) -> Missing:
         """Say why the UI port of a node whose files were given was not asked."""
-        if not self.network:
-            return Missing.of(Reason.OFFLINE)
-        return Missing.of(Reason.UNKNOWN, detail="the host of its UI port")
+        return self._unless_offline(Missing.of(Reason.UNKNOWN, detail="the host of its UI port"))
 
     @property
     def no_service(self) -> Missing:
         """Say why the cluster information service was not asked."""
-        if not self.network:
-            return Missing.of(Reason.OFFLINE)
-        return Missing.of(Reason.NOT_GIVEN, detail="credentials of an account with access to it (a second --creds)")
+        return self._unless_offline(
+            Missing.of(Reason.NOT_GIVEN, detail="credentials of an account with access to it (a second --creds)")
+        )
 
     @property
     def no_extensions(self) -> Missing:
         """Say why no service of an extension was asked."""
-        if not self.network:
-            return Missing.of(Reason.OFFLINE)
-        return Missing.of(Reason.NOT_GIVEN, detail="extensions in the inventory, with credentials of their account")
+        return self._unless_offline(
+            Missing.of(Reason.NOT_GIVEN, detail="extensions in the inventory, with credentials of their account")
+        )
 
     @property
     def no_greeting(self) -> Missing:
         """Say why no connection to a node was tried."""
-        if not self.network:
-            return Missing.of(Reason.OFFLINE)
-        return Missing.of(Reason.UNKNOWN, detail="its client address")
+        return self._unless_offline(Missing.of(Reason.UNKNOWN, detail="its client address"))
 
     @property
     def no_answers(self) -> Missing:
@@ -69,3 +63,6 @@ class Scope(Struct, frozen=True):
         return Missing.of(
             Reason.NO_CONNECTION, detail="its server was not asked: no known address or route leads to it"
         )
+
+    def _unless_offline(self, missing: Missing) -> Missing:
+        return missing if self.network else Missing.of(Reason.OFFLINE)

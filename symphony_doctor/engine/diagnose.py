@@ -19,6 +19,7 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
+from symphony_doctor.model.lookup import account_name
 from symphony_doctor.model.report import CheckResult, CustomThreshold, NodeCoverage, Report
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.steps.shared_restart import share_restart
@@ -84,7 +85,9 @@ def report_of(
             for node in cluster.nodes
             for each in (node.nats_config, node.symphony_config)
         ),
-        access=tuple(replace(each, account=_account_name(cluster, each.account)) for each in cluster.access),
+        access=tuple(
+            replace(each, account=account_name(cluster, each.account) or each.account[:8]) for each in cluster.access
+        ),
         certificates=certificate_expiries(cluster),
         jwts=jwt_expiries(cluster),
     )
@@ -95,11 +98,6 @@ def report_of(
         for some in (report.findings, report.muted)
     )
     return replace(report, findings=findings, muted=muted)
-
-
-def _account_name(cluster: Cluster, key: str) -> str:
-    account = cluster.account(key)
-    return account.name if account is not None and account.name else key[:8]
 
 
 def _refused(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[str, ...]:

@@ -11,8 +11,9 @@ from symphony_doctor.engine.verified import verified_of
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.jetstream import Replica
-from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.lookup import items_of, routes_between
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
+from symphony_doctor.model.reported import leader_views, meta_leader
 from symphony_doctor.model.timeline import DAY, Timeline
 from symphony_doctor.timeline.episodes import timeline_of
 
@@ -51,16 +52,10 @@ def _node(node: Node, cluster: Cluster) -> NodeView:
         state=state,
         how=running.value.how if isinstance(running, Seen) else running.why,
         version=node.version.value if isinstance(node.version, Seen) else "",
-        is_leader=_leads(node),
+        is_leader=meta_leader(node) == node.peer_name,
         heard_at=None if node.is_up else max(_heard(node, cluster), default=None),
         where=running.where,
     )
-
-
-def _leads(node: Node) -> bool:
-    jetstream = node.jetstream
-    meta = jetstream.value.meta if isinstance(jetstream, Seen) else None
-    return meta is not None and isinstance(node.server_name, Seen) and meta.leader == node.server_name.value
 
 
 def _heard(node: Node, cluster: Cluster) -> Iterator[float]:
@@ -79,14 +74,13 @@ def _replicas(cluster: Cluster) -> Iterator[Replica]:
     for stream in cluster.streams:
         if stream.by_leader and stream.state is not None:
             yield from stream.state.replicas
-    for each in cluster.nodes:
-        if _leads(each) and isinstance(each.jetstream, Seen) and each.jetstream.value.meta is not None:
-            yield from each.jetstream.value.meta.replicas
+    for view in leader_views(cluster):
+        yield from view.replicas
 
 
 def _route(one: Node, other: Node) -> RouteView:
     both = ((one, other), (other, one))
-    if _lists(one, other) or _lists(other, one):
+    if routes_between(one, other) or routes_between(other, one):
         without = tuple(here.name for here, there in both if _denies(here, there))
         if without:
             return RouteView(one.name, other.name, RouteState.ONE_WAY, f"{without[0]} does not report it", without)
@@ -126,15 +120,9 @@ def _by_configuration(one: Node, other: Node) -> tuple[RouteState, str]:
     return RouteState.UNKNOWN, "unknown"
 
 
-def _lists(one: Node, other: Node) -> bool:
-    if not isinstance(one.routes, Seen) or not isinstance(other.server_name, Seen):
-        return False
-    return any(route.remote_name == other.server_name.value for route in one.routes.value)
-
-
 def _denies(here: Node, there: Node) -> bool:
     """Tell whether the server of one node was asked, and has no route to the other, whose name is known."""
-    return isinstance(here.routes, Seen) and isinstance(there.server_name, Seen) and not _lists(here, there)
+    return isinstance(here.routes, Seen) and isinstance(there.server_name, Seen) and not routes_between(here, there)
 
 
 def _configured(here: Node, there: Node) -> tuple[ConfiguredRoute, ...]:

@@ -20,6 +20,7 @@ from symphony_doctor.model.jetstream import (
     reported_accounts,
     unlisted_accounts,
 )
+from symphony_doctor.model.lookup import account_name
 from symphony_doctor.model.overview import Copy, CopyState, Placement
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.prediction import Prediction
@@ -49,7 +50,7 @@ def with_assigned_streams(cluster: Cluster) -> Cluster:
     added = [
         Stream(
             account=each.account,
-            account_name=account.name if (account := cluster.account(each.account)) else "",
+            account_name=account_name(cluster, each.account),
             config=StreamConfig(each.stream, each.storage, each.replicas, None, (), ()),
             state=None,
             by_leader=False,

@@ -7,6 +7,7 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.lookup import account_name
 from symphony_doctor.model.overview import Verified
 from symphony_doctor.model.stored_copy import is_named
 
@@ -32,13 +33,10 @@ def verified_of(cluster: Cluster) -> Verified | None:
         size=sum(each.size for each in read),
         unchecked=sum(each.unchecked for each in read),
         alone=len({(each.account, each.name) for each in single if each is not None and each.config.num_replicas > 1}),
-        skipped=tuple(dict.fromkeys((_owner(cluster, key), name, why) for key, name, why in (*failed, *absent))),
+        skipped=tuple(
+            dict.fromkeys((account_name(cluster, key) or key[:8], name, why) for key, name, why in (*failed, *absent))
+        ),
     )
-
-
-def _owner(cluster: Cluster, key: str) -> str:
-    account = cluster.account(key)
-    return account.name if account is not None and account.name else key[:8]
 
 
 def _without_copy(

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TypeVar
 
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Seen
+from symphony_doctor.model.server import Route
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -14,6 +16,28 @@ T = TypeVar("T")
 def items_of(evidence: Evidence[Iterable[T]]) -> tuple[T, ...]:
     """Return the items that were read; none if the evidence is missing."""
     return tuple(evidence.value) if isinstance(evidence, Seen) else ()
+
+
+def node_of(cluster: Cluster, name: str) -> Node:
+    """Return the node of that name. If there is none, all evidence of the result is missing."""
+    return cluster.node(name) or Node(name)
+
+
+def account_name(cluster: Cluster, key: str) -> str:
+    """Return the name of an account; empty if it is unknown."""
+    return account.name if (account := cluster.account(key)) else ""
+
+
+def routes_between(one: Node, other: Node) -> list[Route]:
+    """Return the routes to another node that a node's server reports."""
+    name = other.server_name.value if isinstance(other.server_name, Seen) else None
+    return [route for route in items_of(one.routes) if route.remote_name == name]
+
+
+def route_addresses(cluster: Cluster, name: str) -> list[str]:
+    """Return the addresses of the configured routes that can lead only to this node."""
+    routes = (route for node in cluster.nodes for route in items_of(node.configured_routes))
+    return [route.address for route in routes if route.targets == (name,)]
 
 
 def by_key(pairs: Iterable[tuple[K, T]]) -> dict[K, list[T]]:

@@ -12,6 +12,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaPeer, MetaView
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.reported import leader_views, meta_view
 
 
 class Quorum(Struct, frozen=True):
@@ -42,11 +43,7 @@ class Quorum(Struct, frozen=True):
 def quorum_of(cluster: Cluster) -> Quorum:
     """Return the meta group's quorum from the servers, else from the disks, else from the number of nodes."""
     every = frozenset(node.name for node in cluster.nodes)
-    views = [
-        (node, node.jetstream.value.meta)
-        for node in cluster.nodes
-        if isinstance(node.jetstream, Seen) and node.jetstream.value.meta is not None
-    ]
+    views = [(node, view) for node in cluster.nodes if (view := meta_view(node))]
     if views:
         node, view = max(views, key=lambda each: (bool(each[1].leader), each[1].size, len(each[1].replicas)))
         quorum = _counted(cluster, node, view, every)
@@ -100,11 +97,9 @@ def absent_members(cluster: Cluster) -> frozenset[str]:
     """
     off = {each.name for each in cluster.nodes if isinstance(each.jetstream, Seen) and not each.jetstream.value.enabled}
     off |= {each.name for each in cluster.nodes if _is_misnamed(cluster, each)}
-    for node in cluster.nodes:
-        view = node.jetstream.value.meta if isinstance(node.jetstream, Seen) else None
-        if view is not None and view.leader == node.peer_name:
-            offline = {each.peer or peer_id(each.name) for each in view.replicas if each.offline}
-            off |= {each.name for each in cluster.nodes if each.is_up and _peer(each) in offline}
+    for view in leader_views(cluster):
+        offline = {each.peer or peer_id(each.name) for each in view.replicas if each.offline}
+        off |= {each.name for each in cluster.nodes if each.is_up and _peer(each) in offline}
     return frozenset(off)
 
 

@@ -28,7 +28,7 @@ from symphony_doctor.lab.server import find_server
 from symphony_doctor.model.configuration import ConfigPitfall, NatsConfig
 from symphony_doctor.model.evidence import Evidence, Missing
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.node.directory import NodeDirectory, collect
+from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 
@@ -97,7 +97,9 @@ def pitfalls_of(folder: Path) -> tuple[ConfigPitfall, ...]:
 
 
 def _read(folder: Path) -> Evidence[NatsConfig]:
-    read = collect(NodeDirectory(folder), TokenReader(), StreamConfigReader(str), str, dict, Deadline.after(30))
+    read = NodeReader(NodeDirectory(folder), TokenReader(), StreamConfigReader(str), str, dict).collect(
+        Deadline.after(30)
+    )
     return asyncio.run(read).nats_config
 
 

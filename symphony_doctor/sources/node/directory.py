@@ -103,19 +103,6 @@ class NodeDirectory(Struct, frozen=True):
         return os.path.realpath(self.mounted_config or self.directory) if self.host is None else self.place
 
 
-async def collect(
-    node: NodeDirectory,
-    read_token: TokenReader,
-    read_config: StreamConfigReader,
-    fingerprint: Fingerprint,
-    environment: FindEnvironment,
-    deadline: Deadline,
-    files: FileSystem = LOCAL,
-) -> NodeFiles:
-    """Read one node's directory. Whatever cannot be read is missing with its reason; nothing raises."""
-    return await NodeReader(node, read_token, read_config, fingerprint, environment, files).collect(deadline)
-
-
 class NodeReader:
     """Reads one directory part by part: what one of them costs, the others need not do without.
 
@@ -129,7 +116,7 @@ class NodeReader:
         read_config: StreamConfigReader,
         fingerprint: Fingerprint,
         environment: FindEnvironment,
-        files: FileSystem,
+        files: FileSystem = LOCAL,
         instance: FindInstance = lambda: None,
         *,
         read_data: bool = True,

@@ -12,7 +12,7 @@ import pytest
 from symphony_doctor.api import Cluster, Missing, NatsConfig, Seen
 from symphony_doctor.model.report import Status
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.node.directory import NodeDirectory, collect
+from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.testing import judge, judge_all
@@ -142,7 +142,7 @@ def test_a_secret_from_the_environment_is_masked(tmp_path: Path) -> None:
 def read(tree: Tree, name: str, environment: dict[str, str]) -> NatsConfig:
     """Return the nats.config of a node whose server has this environment."""
     reading = (TokenReader(), StreamConfigReader(str), lambda _: "a fingerprint", lambda: environment)
-    files = asyncio.run(collect(NodeDirectory(tree.directory(name)), *reading, Deadline.after(30)))
+    files = asyncio.run(NodeReader(NodeDirectory(tree.directory(name)), *reading).collect(Deadline.after(30)))
     return files.nats_config.get()
 
 

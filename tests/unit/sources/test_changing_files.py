@@ -15,7 +15,7 @@ from symphony_doctor.model.identity import Flaw
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LocalFiles
 from symphony_doctor.sources.files.reading import read_file
-from symphony_doctor.sources.node.directory import NodeDirectory, collect
+from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.observation import NodeFiles
@@ -61,7 +61,7 @@ def directory(tmp_path: Path) -> Path:
 def read(directory: Path, files: Racing) -> NodeFiles:
     node = NodeDirectory(directory)
     configs = StreamConfigReader(lambda _: "x")
-    return asyncio.run(collect(node, TokenReader(), configs, lambda _: "x", dict, Deadline.after(30), files))
+    return asyncio.run(NodeReader(node, TokenReader(), configs, lambda _: "x", dict, files).collect(Deadline.after(30)))
 
 
 @pytest.mark.parametrize("broken", [b"", NATS[: len(NATS) // 2], None, b"jetstream {"])

@@ -25,7 +25,7 @@ from symphony_doctor.sources.collect import collect as collect_all
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files import reading as files
 from symphony_doctor.sources.files.file_system import LocalFiles
-from symphony_doctor.sources.node.directory import NodeDirectory, collect
+from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.observation import NodeFiles
@@ -125,7 +125,9 @@ def read(directory: Path, of: LocalFiles, *, seconds: float = 60.0) -> NodeFiles
     deadline = Deadline(time.monotonic() + seconds, 5.0)
     configs = StreamConfigReader(lambda _: "x")
     try:
-        return asyncio.run(collect(NodeDirectory(directory), TokenReader(), configs, lambda _: "x", dict, deadline, of))
+        return asyncio.run(
+            NodeReader(NodeDirectory(directory), TokenReader(), configs, lambda _: "x", dict, of).collect(deadline)
+        )
     finally:
         if isinstance(of, Silent):
             of.responds.set()
