@@ -145,9 +145,9 @@ def read_files(directory: Path, files: FileSystem) -> tuple[NodeFiles, Evidence[
         deadline = Deadline.after(60)
         # private keys are read on this machine alone
         given = NodeDirectory(directory, host=None if files is LOCAL else SshHost("elsewhere"))
-        found = await node_directory.collect(
-            given, TokenReader(), StreamConfigReader(lambda _: "secret:0"), lambda _: "secret:0", dict, deadline, files
-        )
+        found = await node_directory.NodeReader(
+            given, TokenReader(), StreamConfigReader(lambda _: "secret:0"), lambda _: "secret:0", dict, files
+        ).collect(deadline)
         log = await log_files.collect_own(directory, found.nats_config, lambda _: "secret:0", deadline, files)
         return found, log
 
@@ -425,9 +425,9 @@ def test_very_many_files_are_fetched_by_and_by(
             return 30.0 if len(files.facts.contents) < 50 else 0.1
 
     found = asyncio.run(
-        node_directory.collect(
-            NodeDirectory(node), TokenReader(), StreamConfigReader(str), str, dict, Over(0.0, 5.0), files
-        )
+        node_directory.NodeReader(
+            NodeDirectory(node), TokenReader(), StreamConfigReader(str), str, dict, files
+        ).collect(Over(0.0, 5.0))
     )
     assert found.nats_config == whole.nats_config
     assert isinstance(found.account_files, Seen)
@@ -454,7 +454,7 @@ def test_variables_come_from_the_unit_on_that_host(behind: Callable[..., RemoteF
     node = NodeDirectory(directory, host=SshHost("n1"))
     find = partial(server_environment, node, files, root)
     reading = (TokenReader(), StreamConfigReader(str), str, find)
-    found = asyncio.run(node_directory.collect(node, *reading, Deadline.after(60), files))
+    found = asyncio.run(node_directory.NodeReader(node, *reading, files).collect(Deadline.after(60)))
     config = found.nats_config.get()
     assert config.server_name is not None
     assert config.client is not None
