@@ -31,6 +31,9 @@ T = TypeVar("T")
 PATIENCE: Final = timing.ELECTION
 """Seconds for which temporary errors are retried."""
 
+_FIRST_WAIT: Final = PATIENCE / 3
+"""Seconds for the first response to a read, however long the timeout is. Later attempts wait longer."""
+
 _FROM_LEADERS: Final = ("$JS.API.STREAM.INFO.", "$JS.API.CONSUMER.INFO.")
 
 
@@ -86,12 +89,17 @@ async def until(condition: Callable[[], Awaitable[T]], seconds: float, every: fl
     return None
 
 
+def _attempts(patience: float, wait: float) -> poll:
+    # one lost request must not take all the time
+    return poll(patience and max(patience, wait + 1), every=min(0.25, wait / 4))
+
+
 class JetStream(Connection, frozen=True):
     """The JetStream API of one account. With the system account, also the monitoring of all servers."""
 
     before_change: Callable[[], None] = lambda: None
     """called before each change, which it can prevent by raising"""
-    first_wait: float = 0.0
+    first_wait: float = _FIRST_WAIT
 
     def for_new_streams(self) -> JetStream:
         """Return a client that soon asks again for a stream or a consumer: none responds before its first election."""
@@ -99,12 +107,11 @@ class JetStream(Connection, frozen=True):
 
     async def read(self, subject: str, kind: type[T], body: object = None, *, patience: float = PATIENCE) -> T:
         """Send a request that changes nothing, until it succeeds or ``patience`` seconds have passed."""
-        first = (patience and subject.startswith(_FROM_LEADERS) and self.first_wait) or self.seconds
-        # one lost request must not take all the time
-        attempts = poll(patience and max(patience, first + 1), every=min(0.25, first / 4))
+        first = min(self.seconds, self.first_wait if patience and subject.startswith(_FROM_LEADERS) else _FIRST_WAIT)
+        attempts = _attempts(patience, first)
 
         async def once() -> T:
-            wait = min(first * attempts.count, self.seconds)
+            wait = min(first * attempts.count**2, self.seconds)
             response = decode(await self.request(subject, encode(body), seconds=wait), kind, subject)
             if isinstance(response, Replicated) and not response.is_led:
                 raise RequestFailed("it has no leader", Code.NO_LEADER, subject)
@@ -138,7 +145,8 @@ class JetStream(Connection, frozen=True):
                     error.code = None  # still unknown, so it is not repeated
                 raise error from None
 
-        return await retry(once, poll(patience), TEMPORARY if outcome else TEMPORARY - {Code.NO_RESPONSE})
+        codes = TEMPORARY if outcome else TEMPORARY - {Code.NO_RESPONSE}
+        return await retry(once, _attempts(patience, self.seconds), codes)
 
     async def deliver(self, subject: str, kind: type[T], data: bytes, headers: dict[str, str] | None = None) -> T:
         """Send data to a stream or an upload, at most once. Its subscription may still be on its way to this server."""

@@ -176,13 +176,13 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
         """A connection on which another client writes after the stream was seen empty, and before it is closed."""
 
         def __init__(self, client: Client) -> None:
-            self.client, self.has_written, self.is_connected = client, False, True
+            self.client, self.has_written = client, False
 
-        async def request(self, subject: str, payload: bytes = b"", **options: Any) -> Any:
+        async def request(self, subject: str, *arguments: Any, **options: Any) -> Any:
             if "STREAM.UPDATE" in subject and not self.has_written:
                 self.has_written = True
                 await _put(self.client, "RACED", 1)
-            return await self.client.request(subject, payload, **options)
+            return await self.client.request(subject, *arguments, **options)
 
     async def never() -> int:
         raise AssertionError
@@ -192,7 +192,7 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
             await ask(client, "STREAM.PURGE.RACED")
             step = StreamStep(stream_of(saved.backup, "RACED"), Action.REPLACE_EMPTY)
             with pytest.raises(StreamInTheWay):
-                await make_way(cast("Client", Racing(client)), step, never)
+                await make_way(JetStream(cast("Client", Racing(client))), step, never)
 
     asyncio.run(scenario())
     saved.put("RACED")

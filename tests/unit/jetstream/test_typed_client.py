@@ -102,3 +102,15 @@ def test_a_plugin_gets_errors_as_responses_and_can_tell_a_loss_from_a_failure():
         run(requests.ask("s"))
     assert not isinstance(raised.value, RepairFailed)
     assert requests.client.nats.requests == ["s", "s"]
+
+
+@pytest.mark.parametrize("work", [lambda it: it.update_stream(CONFIG), lambda it: move_leader(it, NAME, to="node2")])
+def test_a_long_timeout_leaves_time_to_repeat_a_lost_request(work):
+    servers = FakeServers()
+
+    async def scenario():
+        servers.create(num_replicas=3)
+        servers.lost = {0}
+        return await work(JetStream(servers, seconds=60))
+
+    assert run(scenario())
