@@ -14,8 +14,16 @@ from symphony_doctor.model import retention, timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.finding import with_condition
-from symphony_doctor.model.lookup import by_key, items_of, node_of, route_addresses, routes_between
-from symphony_doctor.model.reported import meta_leader, meta_view, reported_streams
+from symphony_doctor.model.lookup import (
+    by_key,
+    items_of,
+    meta_leader,
+    meta_view,
+    node_of,
+    reported_streams,
+    route_addresses,
+    routes_between,
+)
 from symphony_doctor.safety.node_store import held_by
 
 T = TypeVar("T")

@@ -19,10 +19,9 @@ from symphony_doctor.api import (
     StreamState,
     Subject,
 )
-from symphony_doctor.internal_api import reported_at, require
+from symphony_doctor.internal_api import reported_at, require, retention
 
 from ..remedies.commands import show
-from .retention import led_state
 from .samples import earlier_sample
 from .wording import LESS_REDUNDANT
 
@@ -103,7 +102,7 @@ def deliveries(cluster: Cluster) -> Iterator[Reader]:
     """Yield each consumer of which the position and the stream are known."""
     for node, each in led_consumers(cluster):
         stream = cluster.stream(each.account, each.stream)
-        if each.delivery is not None and stream is not None and (state := led_state(stream)) is not None:
+        if each.delivery is not None and stream is not None and (state := retention.led_state(stream)) is not None:
             yield Reader(node, each, each.delivery, stream, state)
 
 

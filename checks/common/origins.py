@@ -6,9 +6,8 @@ from functools import cache
 
 from msgspec import Struct
 from symphony_doctor.api import Because, Cluster, Iterator, Same, Severity, Stream, StreamState
-from symphony_doctor.internal_api import timing
+from symphony_doctor.internal_api import retention, timing
 
-from .retention import setting
 from .subjects import stored_subjects, texts
 from .wording import DIVIDED, LESS_REDUNDANT
 
@@ -62,7 +61,9 @@ class Link(Struct, frozen=True):
     @property
     def has_start(self) -> bool:
         """Tell whether the origin's messages before some sequence or time are left out."""
-        return any(setting(self.stream.config, f"{self.path}.{key}") for key in ("opt_start_seq", "opt_start_time"))
+        return any(
+            retention.setting(self.stream.config, f"{self.path}.{key}") for key in ("opt_start_seq", "opt_start_time")
+        )
 
 
 class Links:
@@ -109,7 +110,7 @@ class Links:
         return None
 
     def _origin(self, stream: Stream, path: str, name: str) -> Stream | None:
-        api = setting(stream.config, f"{path}.external.api")
+        api = retention.setting(stream.config, f"{path}.external.api")
         if api.startswith("$JS."):
             return None
         is_external = bool(api) or name == stream.name

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.api import Because, Cluster, JetStream, Same, Severity, Stream, Subject, size_words
+from symphony_doctor.internal_api import retention
 
 from .wording import by_server_name, listing
 
@@ -28,24 +29,13 @@ def subject_of(stream: Stream) -> Subject:
     return Subject("stream", stream.name, stream.account)
 
 
-_MOST_DIGITS = 20
-"""Of a number that is read: Python refuses one with thousands."""
-
-
-def limit_of(settings: dict[str, str], key: str) -> int:
-    """Return a limit such as max_bytes in the settings of a stream; -1 where there is none."""
-    written = settings.get(key, "")
-    # a server that reports something else than a number reports nothing
-    return int(written) if written.isdecimal() and len(written) < _MOST_DIGITS else -1
-
-
 def largest_reservations(jetstream: JetStream, *, is_file: bool) -> str:
     """Name the streams that reserve the most on a server, which is their max_bytes; nothing where none does."""
     reserved = sorted(
         (
             (size, each.config.name)
             for each in jetstream.streams
-            if each.config.is_file is is_file and (size := limit_of(dict(each.config.settings), "max_bytes")) > 0
+            if each.config.is_file is is_file and (size := retention.number(each.config, "max_bytes")) > 0
         ),
         reverse=True,
     )

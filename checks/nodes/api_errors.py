@@ -20,9 +20,8 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import require, retention
 
-from ..common.retention import setting
 from ..common.samples import seconds_between
 from ..common.wording import DIVIDED, LESS_REDUNDANT, account_words
 from ..remedies.commands import show
@@ -119,6 +118,6 @@ def _indirect_bucket(cluster: Cluster, account: str) -> str:
     """Return a bucket of an account that clients read through the API; empty if it has none."""
     for stream in cluster.streams:
         is_bucket = stream.account == account and stream.name.startswith(("KV_", "OBJ_"))
-        if is_bucket and setting(stream.config, "allow_direct") != "true":
+        if is_bucket and retention.setting(stream.config, "allow_direct") != "true":
             return stream.name
     return ""

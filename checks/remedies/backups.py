@@ -28,7 +28,7 @@ from symphony_doctor.api import (
     plural,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import by_key, reported_streams
+from symphony_doctor.internal_api import by_key, node_of, reported_streams
 
 from ..common.wording import listing, verb
 from .commands import (
@@ -40,7 +40,7 @@ from .commands import (
 )
 from .nats_versions import has_newer_settings, keeping_settings
 from .paths import accounts_of, move_store_aside, storage_of, stream_directories
-from .procedures import MOST_STREAMS, discard, node_named, owner, step, stored_replicas, whole_store
+from .procedures import MOST_STREAMS, discard, owner, step, stored_replicas, whole_store
 from .scaling import config_of, scale
 
 
@@ -73,7 +73,7 @@ def back_up_and_restore(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ..
             if again := [key for key in streams if sources[key] == source != name]:
                 commands += step(
                     f"The backup on {name} has another copy of {listing(key.name for key in again)}. Compare both",
-                    ByHand(discards=discard(node_named(cluster, name), again, node_named(cluster, source))),
+                    ByHand(discards=discard(node_of(cluster, name), again, node_of(cluster, source))),
                 )
     count = len(sources)
     return Remedy(
@@ -88,7 +88,7 @@ def _longest_copies(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]])
     """Return the node to restore each stream from: the one with the highest sequence, else the first one."""
     best: dict[StreamKey, tuple[int, str]] = {}
     for name, streams in held.items():
-        states = reported_streams(node_named(cluster, name))
+        states = reported_streams(node_of(cluster, name))
         last = {StreamKey(each.account, each.config.name): each.last_sequence for each in states}
         for key in streams:
             if key not in best or last.get(key, 0) > best[key][0]:
@@ -101,7 +101,7 @@ def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], 
     config = "nats.config"
     yield from step("1. Stop the server and remove the cluster block", STOP, open_file(config), node=name)
     yield from step("2. Start it alone", PREPARED_START, Pause(10), node=name)
-    yield from back_up_streams("3. ", cluster, node_named(cluster, name), streams, whole_accounts=is_new)
+    yield from back_up_streams("3. ", cluster, node_of(cluster, name), streams, whole_accounts=is_new)
     yield from step("4. Stop it and restore the cluster block", STOP, open_file(config), node=name)
 
 
@@ -172,7 +172,7 @@ def _with_empty_stores(cluster: Cluster, stopped: Mapping[str, tuple[StreamKey, 
                 move_store_aside(node, None if node.name in stopped else whole_store(cluster, node.name)),
                 node=node.name,
             )
-        if _has_other_identity(node, node_named(cluster, name)):
+        if _has_other_identity(node, node_of(cluster, name)):
             accounts = accounts_of(node)
             yield from step(
                 f"5. Give {node.name} the identity of {name}. Keep its server_name, ports and cluster block",
@@ -205,12 +205,12 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     everyone = tuple(node.name for node in cluster.nodes)
     stop = "1. Stop all nodes, and copy each store"
     commands = [*step(stop, *(replace(STOP, node=name) for name in everyone))]
-    saved = {name: Aside(storage_of(node_named(cluster, name))) for name in names}
+    saved = {name: Aside(storage_of(node_of(cluster, name))) for name in names}
     for name, path in saved.items():
         commands += step(stop, CopyFiles(path.base, name, path), node=name)
     commands += step("2. Start all nodes", *(replace(PREPARED_START, node=name) for name in everyone))
     commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
-    present = {name: held_streams(node_named(cluster, name)) for name in names}
+    present = {name: held_streams(node_of(cluster, name)) for name in names}
     held: dict[str, list[StreamKey]] = {}
     for key in streams[:MOST_STREAMS]:
         name = next(name for name in names if key in present[name])
@@ -219,7 +219,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
             # Symphony creates its own buckets when it starts
             "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
             f"Use credentials of account {owner(cluster, key.account)}",
-            *_created(node_named(cluster, name), saved[name], key, config_of(cluster, key)),
+            *_created(node_of(cluster, name), saved[name], key, config_of(cluster, key)),
             node=name,
         )
     commands += step("5. Stop all nodes", *(replace(STOP, node=name) for name in everyone))
@@ -231,7 +231,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
         commands += step("6. Put the data back on all nodes", *back, node=name)
     commands += step("7. Start all nodes", *(replace(PREPARED_START, node=name) for name in everyone))
     commands += step("8. Wait until the cluster is healthy", WAIT)
-    wanted = stored_replicas(node_named(cluster, name) for name in names)
+    wanted = stored_replicas(node_of(cluster, name) for name in names)
     for key in streams[:MOST_STREAMS]:
         if key in wanted:
             commands += step(

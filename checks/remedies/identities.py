@@ -33,13 +33,13 @@ from symphony_doctor.api import (
     plural,
     pod_of,
 )
-from symphony_doctor.internal_api import held_by
+from symphony_doctor.internal_api import held_by, node_of
 
 from ..common.wording import listing, verb
 from .backups import back_up_streams, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, open_file
 from .paths import accounts_of, copy_accounts, copy_store, move_store_aside, storage_of
-from .procedures import MOST_STREAMS, discard, node_named, owner, step
+from .procedures import MOST_STREAMS, discard, owner, step
 
 
 def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str, ...]:
@@ -97,7 +97,7 @@ def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
 
 def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tuple[str, ...]) -> Remedy:
     """Keep the data of one identity in the cluster. That of the others stays on their disks: accounts cannot merge."""
-    nodes = [node_named(cluster, name) for name in foreign]
+    nodes = [node_of(cluster, name) for name in foreign]
     # a temporary key needs a response from every connected server, and those of another identity give none
     running = (node.name for node in cluster.nodes if node.name != primary and node.is_up)
     stop = [command for name in running for command in step("Stop the other nodes", STOP, node=name)]
@@ -109,12 +109,12 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tup
         node=primary,
     )
     # credentials that the doctor was given can be those of another identity
-    is_rejected = node_named(cluster, primary).is_up and isinstance(node_named(cluster, primary).server, Missing)
+    is_rejected = node_of(cluster, primary).is_up and isinstance(node_of(cluster, primary).server, Missing)
     account = _system_account(cluster, primary) if is_rejected else None
     heading = "The data of the first node stays. Give system credentials of that node with --creds"
     commands = [
         *stop,
-        *(() if node_named(cluster, primary).is_up else start),
+        *(() if node_of(cluster, primary).is_up else start),
         *(ByHand(heading=heading, discards=discard(node, held_streams(node))) for node in nodes),
         Doctor("join", places, account, heading=heading),
     ]
@@ -177,14 +177,14 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     if unknown:
         return _read_stores(cluster, unknown)
     own = data_of(cluster, targets) - data_of(cluster, kept)
-    keeping = (name for name in targets if keeps_store(cluster, kept[0], node_named(cluster, name)))
+    keeping = (name for name in targets if keeps_store(cluster, kept[0], node_of(cluster, name)))
     lost = tuple(sorted(own - held_by(cluster, *keeping)))
-    foreign = [name for name in targets if not keeps_store(cluster, source, node_named(cluster, name))]
+    foreign = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
     # empty stores would outvote the only copy of the data
     at_once = len(foreign) >= cluster.majority and bool(held_by(cluster, *kept))
     commands = [*_back_up(cluster, targets, lost)]
     left = set(lost)
-    for node in (node_named(cluster, name) for name in targets):
+    for node in (node_of(cluster, name) for name in targets):
         commands += _replace(cluster, source, node, lost, left & held_streams(node), starts=not at_once)
         left -= held_streams(node)
     if at_once:
@@ -207,7 +207,7 @@ def _read_stores(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
         f"Run symphony-doctor again once it can read the {verb(len(names), 'store', 'stores')} of {listing(names)}. "
         "The identity to keep depends on the data there",
         tuple(
-            Inspect(("ls", "-l", NodePath(storage_of(node_named(cluster, name)))), as_root=True, node=name)
+            Inspect(("ls", "-l", NodePath(storage_of(node_of(cluster, name)))), as_root=True, node=name)
             for name in names
         ),
     )
@@ -254,7 +254,7 @@ def _replace(
         *(MoveAside(old, new) for old, new in moved.items()),
         node=node.name,
     )
-    yield from copy_accounts(f"Copy the account JWTs of {source} to {node.name}", node_named(cluster, source), node)
+    yield from copy_accounts(f"Copy the account JWTs of {source} to {node.name}", node_of(cluster, source), node)
     yield from step(
         f"Copy the configuration of {source}. Set the uiport, server_name, ports and cluster block of {node.name}",
         CopyConfiguration(source),
@@ -274,7 +274,7 @@ def _start_with_copies(cluster: Cluster, source: str, targets: list[str]) -> Ite
     for name in targets:
         yield from step(
             f"Stop {source} and copy its storage",
-            *copy_store(node_named(cluster, source), node_named(cluster, name)),
+            *copy_store(node_of(cluster, source), node_of(cluster, name)),
         )
     for node in cluster.nodes:
         start = _START if node.name in targets else PREPARED_START
@@ -312,7 +312,7 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
     Accounts of two identities are matched by their names. A stream whose name is then in use stays in its backup.
     """
     taken = {(owner(cluster, key.account), key.name) for key in held_by(cluster, source)}
-    held = {name: held_streams(node_named(cluster, name)) for name in targets}
+    held = {name: held_streams(node_of(cluster, name)) for name in targets}
     every = tuple(streams)
     for key in every[:MOST_STREAMS]:
         holder = next(name for name, there in held.items() if key in there)

@@ -6,8 +6,8 @@ from math import inf
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Nats, Remedy, Risk, Stream, StreamConfig
+from symphony_doctor.internal_api import retention, timing
 
-from ..common.retention import NANOSECONDS, limit
 from ..common.wording import account_words
 from .commands import nats
 from .recreating import recreate_mirror
@@ -47,25 +47,25 @@ def expire_alike(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
     return Remedy(
         f"Give the mirror the TTL (max_age) of {origin.name}. It then removes the expired keys, of which it has the "
         f"only copy. {_login(cluster, mirror)}",
-        (set_ttl(mirror.config, int(limit(origin.config, "max_age"))),),
+        (set_ttl(mirror.config, int(retention.limit(origin.config, "max_age"))),),
         Risk.DESTRUCTIVE,
     )
 
 
 def set_ttl(mirror: StreamConfig, nanoseconds: int) -> Nats:
     """Return the command that sets max_age of a mirror. For a bucket, `nats stream edit` asks a question."""
-    ttl = f"{nanoseconds / NANOSECONDS:f}".rstrip("0").rstrip(".") + "s"
+    ttl = f"{nanoseconds / timing.NANOSECONDS:f}".rstrip("0").rstrip(".") + "s"
     if is_plain_bucket(mirror) and not any(path.startswith("metadata.") for path, _ in mirror.settings):
         return Nats(("kv", "edit"), mirror.name[3:], ("--ttl", ttl, *_ONLY_NEW_VERSIONS), version="0.3.2")
     command = edit_stream(mirror.name, mirror, "--max-age", ttl)
     # the server refuses a longer window
-    window = ("--dupe-window", ttl) if nanoseconds < limit(mirror, "duplicate_window") < inf else ()
+    window = ("--dupe-window", ttl) if nanoseconds < retention.limit(mirror, "duplicate_window") < inf else ()
     return replace(command, options=(*command.options, *window))
 
 
 def accept_alike(cluster: Cluster, stream: Stream, origin: Stream) -> Remedy:
     """Let a stream accept messages as large as those of its origin."""
-    size = int(min(_LARGEST, limit(origin.config, "max_msg_size")))
+    size = int(min(_LARGEST, retention.limit(origin.config, "max_msg_size")))
     return Remedy(
         f"Raise max_msg_size, so that each message of {origin.name} fits. {_login(cluster, stream)}",
         (edit_stream(stream.name, stream.config, "--max-msg-size", size),),

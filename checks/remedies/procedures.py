@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     held_streams,
     on_each,
 )
-from symphony_doctor.internal_api import items_of
+from symphony_doctor.internal_api import items_of, node_of
 
 from ..common.wording import short_key
 from .commands import (
@@ -54,7 +54,7 @@ def discard(node: Node, streams: Iterable[StreamKey], source: Node | None = None
 
 def whole_store(cluster: Cluster, name: str) -> Discard:
     """Return all copies of a node, for a step that gives up its store."""
-    node = node_named(cluster, name)
+    node = node_of(cluster, name)
     return discard(node, held_streams(node))
 
 
@@ -87,8 +87,3 @@ def stored_replicas(nodes: Iterable[Node]) -> dict[StreamKey, int]:
 def them(names: tuple[str, ...]) -> str:
     """Return the name of one node, or the number of several."""
     return f"these {len(names)} nodes" if len(names) > 1 else names[0]
-
-
-def node_named(cluster: Cluster, name: str) -> Node:
-    """Return a node that is known to be in the cluster."""
-    return next(node for node in cluster.nodes if node.name == name)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Iterator, Remedy, Risk, Seen
+from symphony_doctor.internal_api import retention
 
 from ..common.consumers import Reader, consumer_info
-from ..common.retention import setting
 from ..common.wording import account_words
 from .commands import nats, option
 from .recreating import recreate_consumer
@@ -17,12 +17,10 @@ _RESETS = 4
 
 def deliver_again(cluster: Cluster, reader: Reader, first: str = "") -> Iterator[Remedy]:
     """Yield alternative ways to deliver a stream from its first message. ``first`` is a sentence to put before each."""
-    consumer, retention = reader.consumer, setting(reader.stream.config, "retention")
+    consumer, policy = reader.consumer, retention.setting(reader.stream.config, "retention")
     login = f"Use credentials of account {account_words(cluster, consumer.account)}"
     # a work queue does not keep acknowledged messages
-    repeats = (
-        f" The client also gets the {'unfinished' if retention == 'workqueue' else 'acknowledged'} messages again."
-    )
+    repeats = f" The client also gets the {'unfinished' if policy == 'workqueue' else 'acknowledged'} messages again."
     if consumer.stream.startswith(("-", "@")):
         yield Remedy(
             f"{first}Create consumer {consumer.name} again by hand.{repeats} {login}", (consumer_info(consumer),)
@@ -40,14 +38,14 @@ def deliver_again(cluster: Cluster, reader: Reader, first: str = "") -> Iterator
             Risk.DISRUPTIVE,
         )
     # a stream with interest retention removes its messages together with their consumer
-    if reader.delivery.policy == "all" and retention != "interest":
+    if reader.delivery.policy == "all" and policy != "interest":
         yield Remedy(
             f"{first}Delete consumer {consumer.name} and create it again with the same configuration. Restart its "
             f"client if that does not reconnect.{repeats} {login}",
             recreate_consumer(cluster, consumer),
             Risk.DISRUPTIVE,
         )
-    if retention != "workqueue":
+    if policy != "workqueue":
         filters = (word for each in reader.delivery.filters for word in option("--filter", each))
         second = ("--pull", "--deliver", "all", "--ack", "explicit", "--defaults", *filters)
         yield Remedy(

@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     Seen,
     held_streams,
 )
-from symphony_doctor.internal_api import held_by
+from symphony_doctor.internal_api import held_by, node_of
 
 from ..common.wording import listing
 from .commands import (
@@ -42,7 +42,7 @@ from .paths import (
     store_aside,
     stream_directories,
 )
-from .procedures import MOST_STREAMS, node_named, step, stored_replicas, while_stopped
+from .procedures import MOST_STREAMS, step, stored_replicas, while_stopped
 
 
 def has_every_replicated(cluster: Cluster, name: str) -> bool:
@@ -58,7 +58,7 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     """
     commands = [*step("1. Stop all nodes", *(replace(STOP, node=name) for name in names))]
     for name in names:
-        commands += _give_identity(node_named(cluster, name), names[0])
+        commands += _give_identity(node_of(cluster, name), names[0])
     for name in names[:-1]:
         commands += step(f"3. Start {name}. Go on when its streams have a leader", PREPARED_START, node=name)
         commands += step("3. Wait for elections; large stores need longer", Pause(30))
@@ -127,7 +127,7 @@ def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep
 
 def can_replace_others(cluster: Cluster, name: str) -> bool:
     """Return whether the store of a node is known to have all messages of the replicated streams of all others."""
-    source = node_named(cluster, name)
+    source = node_of(cluster, name)
     others = (replaced_by(source, node) for node in cluster.nodes if node is not source)
     return has_every_replicated(cluster, name) and Copies(cluster).cost(others).is_free
 

@@ -20,13 +20,13 @@ from symphony_doctor.api import (
     Verdict,
     plural,
 )
+from symphony_doctor.internal_api import retention, timing
 
-from ..common.streams import limit_of
 from ..common.wording import account_words
 from .nats_versions import keeping_settings
 
 _BUCKET = re.compile(r"[a-zA-Z0-9_-]+")
-_TWO_MINUTES = 120 * 10**9
+_TWO_MINUTES = 120 * timing.NANOSECONDS
 _MOST_HISTORY = 64
 
 _OF_EVERY_BUCKET = {
@@ -55,10 +55,9 @@ def _own_settings(config: StreamConfig) -> set[str] | None:
     if bucket == config.name or not _BUCKET.fullmatch(bucket) or config.sources:
         return None
     settings = config.shown
-    age = limit_of(settings, "max_age")
     written = _OF_EVERY_BUCKET | {
         "subjects.0": f'"$KV.{bucket}.>"',
-        "duplicate_window": str(age if 0 < age < _TWO_MINUTES else _TWO_MINUTES),
+        "duplicate_window": str(min(retention.limit(config, "max_age"), _TWO_MINUTES)),
     }
     if config.mirror:
         written |= {"mirror.name": f'"KV_{config.mirror.removeprefix("KV_")}"', "mirror_direct": "true"}
@@ -69,7 +68,7 @@ def _own_settings(config: StreamConfig) -> set[str] | None:
         for path, value in settings.items()
         if path not in {"name", "storage", "num_replicas"} and value != (written | _DEFAULTS).get(path)
     }
-    has_history = "max_msgs_per_subject" not in own or 0 < limit_of(settings, "max_msgs_per_subject") <= _MOST_HISTORY
+    has_history = "max_msgs_per_subject" not in own or retention.limit(config, "max_msgs_per_subject") <= _MOST_HISTORY
     return own if own <= _KEPT and has_history else None
 
 

@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     is_account_key,
     on_each,
 )
+from symphony_doctor.internal_api import node_of
 
 from ..common.former_names import former_name
 from ..common.wording import listing, verb
@@ -29,14 +30,14 @@ from .commands import (
     with_action,
 )
 from .paths import storage_of
-from .procedures import node_named, step, them, while_stopped
+from .procedures import step, them, while_stopped
 
 
 def restore_named_storage(cluster: Cluster, former: Mapping[str, str]) -> Remedy:
     """Restore the names of servers and what they deleted under new ones; ``former`` are the names by node."""
     changes: list[AnyStep] = []
     for name in sorted(former):
-        node = node_named(cluster, name)
+        node = node_of(cluster, name)
         change = SettingChange("server_name", "set", former[name])
         changes += step(
             "2. Restore the former server_name, and the storage from a backup",
@@ -57,9 +58,7 @@ def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remed
 
     The state is in the directory of the system account. Return nothing where that is not the reason.
     """
-    former = {
-        name: account for name in names if (account := former_system_account(node_named(cluster, name))) is not None
-    }
+    former = {name: account for name in names if (account := former_system_account(node_of(cluster, name))) is not None}
     if not former or len({*former.values()}) > 1:
         return ()
     account = next(iter(former.values()))
@@ -68,13 +67,13 @@ def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remed
         "and its operator and resolver_preload",
         (),
     )
-    new = {configured_system_account(node_named(cluster, name).nats_config.get()) for name in former}
+    new = {configured_system_account(node_of(cluster, name).nats_config.get()) for name in former}
     target = next(iter(new))
     if len(new) > 1 or target is None or not is_account_key(target) or not is_account_key(account):
         return (back,)
     commands: list[AnyStep] = []
     for name in former:
-        node = node_named(cluster, name)
+        node = node_of(cluster, name)
         folder = f"{storage_of(node)}/jetstream"
         is_there = isinstance(node.store, Seen) and target in node.store.value.accounts
         commands += step(
@@ -97,7 +96,7 @@ def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remed
 
 def keep_name(cluster: Cluster, name: str) -> Remedy:
     """Put the former server name back."""
-    node = node_named(cluster, name)
+    node = node_of(cluster, name)
     former = node.server.value.server_name if isinstance(node.server, Seen) else former_name(cluster, name)
     return restore_setting(node, "server_name", former)
 

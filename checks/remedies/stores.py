@@ -24,6 +24,7 @@ from symphony_doctor.api import (
     StreamKey,
     on_each,
 )
+from symphony_doctor.internal_api import node_of
 
 from ..common.wording import listing, verb
 from .commands import (
@@ -33,7 +34,7 @@ from .commands import (
     open_file,
 )
 from .paths import parent, storage_of, store_aside
-from .procedures import MOST_STREAMS, discard, node_named, step, them, while_stopped, whole_store
+from .procedures import MOST_STREAMS, discard, step, them, while_stopped, whole_store
 
 
 def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False) -> Remedy:
@@ -138,7 +139,7 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
     commands: list[AnyStep] = []
     for name in names:
         former, streams = unused[name]
-        node, moves = node_named(cluster, name), list[AnyStep]()
+        node, moves = node_of(cluster, name), list[AnyStep]()
         for key in streams[:MOST_STREAMS]:
             below = f"/{key.account}/streams/{key.name}"
             here, kept = f"{storage_of(node)}/jetstream{below}", replace(store_aside(node), below=below)
@@ -166,7 +167,7 @@ def _set_store_dir(number: str, name: str, path: str, discards: Discard | None =
 
 def restore_storage(cluster: Cluster, name: str) -> Remedy:
     """Look for the disk or a backup of it: nothing else has the data."""
-    storage = storage_of(node_named(cluster, name))
+    storage = storage_of(node_of(cluster, name))
     return Remedy(
         f"Restore {storage} on {name} from a backup or from its former disk. Then start {name}",
         on_each((name,), Inspect(("ls", "-ld", NodePath(storage))), Inspect(("findmnt", "-T", NodePath(storage)))),

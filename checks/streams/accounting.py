@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import by_key, reported_at, timing
+from symphony_doctor.internal_api import by_key, reported_at, retention, timing
 
 from ..common.consumers import (
     UNUSABLE,
@@ -42,15 +42,6 @@ from ..common.consumers import (
 )
 from ..common.ongoing_complaints import duration
 from ..common.origins import Links
-from ..common.retention import (
-    NANOSECONDS,
-    led_state,
-    limit,
-    reached_limit,
-    refuses_when_full,
-    removes_acknowledged,
-    setting,
-)
 from ..common.samples import earlier_sample
 from ..common.streams import subject_of
 from ..common.subjects import selects_all, stored_subjects
@@ -111,16 +102,16 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
             yield _unselected(cluster, stream, state, (), state.messages)
 
 
-def _unread(cluster: Cluster, retention: str) -> Iterator[tuple[Stream, StreamState]]:
+def _unread(cluster: Cluster, policy: str) -> Iterator[tuple[Stream, StreamState]]:
     """Yield the streams with a retention policy that neither a consumer nor another stream reads."""
     found = [
         (each, state)
         for each in cluster.streams
         # buckets, and the server's own streams for MQTT
         if not each.name.startswith(("KV_", "OBJ_", "$"))
-        and (state := led_state(each)) is not None
+        and (state := retention.led_state(each)) is not None
         and not state.consumers
-        and setting(each.config, "retention") == retention
+        and retention.setting(each.config, "retention") == policy
     ]
     if found:
         # a replica counts only its own consumers, and not those of mirrors
@@ -159,7 +150,11 @@ def _stuck(readers: Sequence[Reader], before: Sequence[Reader], now: float) -> i
     """
     state = readers[0].state
     # schedules stay in a stream by design
-    if not state.messages or not removes_acknowledged(state.config) or setting(state.config, "allow_msg_schedules"):
+    if (
+        not state.messages
+        or not retention.removes_acknowledged(state.config)
+        or retention.setting(state.config, "allow_msg_schedules")
+    ):
         return 0
     surplus = state.messages - sum(each.consumer.waiting + each.consumer.unacknowledged for each in readers)
     first = state.first_sequence
@@ -187,7 +182,7 @@ def _finding(cluster: Cluster, stream: Stream, state: StreamState, readers: Sequ
     """Return the parts that findings on a whole stream share. ``words`` is the cause, as a sentence."""
     leader = by_server_name(cluster).get(state.leader)
     nodes = tuple(sorted({each.node for each in readers})) or ((leader.name,) if leader else ())
-    is_blocked = refuses_when_full(stream.config) and reached_limit(state) is not None
+    is_blocked = retention.refuses_when_full(stream.config) and retention.reached_limit(state) is not None
     return Finding(
         title="",
         detail=words + (" The stream is full and refuses new messages." if is_blocked else ""),
@@ -330,7 +325,7 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
     yield from gaps
     for stream, state in _unread(cluster, "interest") if not gaps else ():
         is_written = state.last_sequence > 0 and cluster.observed_at - state.last_at < recent_seconds
-        if is_written and not state.messages and not setting(stream.config, "republish.dest"):
+        if is_written and not state.messages and not retention.setting(stream.config, "republish.dest"):
             yield _discarding(cluster, stream, state)
     links = Links(cluster)
     mirrors: dict[tuple[str, str], list[Stream]] | None = None
@@ -389,10 +384,10 @@ def _discarding(cluster: Cluster, stream: Stream, state: StreamState) -> Finding
 def _removing_limit(state: StreamState) -> str | None:
     """Return the limit that removes the first messages of a stream; ``None`` if newer messages replace them."""
     config = state.config
-    if config.name.startswith(("KV_", "OBJ_")) or setting(config, "max_msgs_per_subject").isdecimal():
+    if config.name.startswith(("KV_", "OBJ_")) or retention.setting(config, "max_msgs_per_subject").isdecimal():
         return None
-    reached = None if refuses_when_full(config) else reached_limit(state)
-    return reached or ("max_age" if setting(config, "max_age") else None)
+    reached = None if retention.refuses_when_full(config) else retention.reached_limit(state)
+    return reached or ("max_age" if retention.setting(config, "max_age") else None)
 
 
 def _mirrors(links: Links) -> dict[tuple[str, str], list[Stream]]:
@@ -404,8 +399,8 @@ def _removed(
 ) -> Finding:
     consumer, stream = reader.consumer, reader.stream
     first, last = reader.delivery.sequence + 1, reader.state.first_sequence - 1
-    value = int(limit(stream.config, key))
-    shown = {"max_age": duration(value / NANOSECONDS), "max_bytes": size_words(value)}.get(key, f"{value:,}")
+    value = int(retention.limit(stream.config, key))
+    shown = {"max_age": duration(value / timing.NANOSECONDS), "max_bytes": size_words(value)}.get(key, f"{value:,}")
     login = f"Use credentials of account {account_words(cluster, stream.account)}"
     kept = [each for each in mirrors if each.state and each.state.messages and each.state.first_sequence <= last]
     count, bound = max(0, last - first + 1) + skipped, "up to " if not is_exact else "at least " if skipped else ""
@@ -442,5 +437,5 @@ def _removed(
 
 def _doubled(stream: Stream, key: str, value: int) -> Nats:
     if key == "max_age":
-        return edit_stream(stream.name, stream.config, "--max-age", f"{-(-2 * value // NANOSECONDS)}s")
+        return edit_stream(stream.name, stream.config, "--max-age", f"{-(-2 * value // timing.NANOSECONDS)}s")
     return edit_stream(stream.name, stream.config, f"--{key.replace('_', '-')}", 2 * value)

@@ -39,13 +39,13 @@ from symphony_doctor.api import (
     plural,
     will_be_clustered,
 )
-from symphony_doctor.internal_api import held_by, items_of, meta_leader, one_sample, require, retention, timing
+from symphony_doctor.internal_api import held_by, items_of, meta_leader, node_of, one_sample, require, retention, timing
 
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.backups import adopt, back_up_and_restore
 from ..remedies.commands import PREPARED_START
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
-from ..remedies.procedures import node_named, stored_replicas
+from ..remedies.procedures import stored_replicas
 from ..remedies.replacing import can_replace_others, copy_storage, has_every_replicated, start_in_order
 from ..remedies.replicas import bring_back
 from ..remedies.restoring import is_saved, restore_from_backup
@@ -99,7 +99,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     names = tuple(sorted(at_risk))
     streams = tuple(sorted({key for keys in at_risk.values() for key in keys}))
-    running = tuple(name for name in names if meta_leader(node_named(cluster, name)))
+    running = tuple(name for name in names if meta_leader(node_of(cluster, name)))
     when = (
         "within 30 s after the next start, once there is a meta leader"
         if not running
@@ -123,7 +123,9 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         evidence=tuple(
             entry
             for name in names
-            for entry in _evidence(name, _place(cluster.node(name)), "assigned by the meta group", at_risk[name])
+            for entry in _evidence(
+                name, node_of(cluster, name).store.where, "assigned by the meta group", at_risk[name]
+            )
         )[:_MOST_EVIDENCE],
         remedies=_saved(cluster, names, streams, kept, foreign),
         decision=choice_of_data(cluster, names) if is_choice else "",
@@ -325,7 +327,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
             "Restore its storage from a backup first.",
             subject=Subject("node", name),
             nodes=(name,),
-            evidence=_evidence(name, _place(cluster.node(name)), "the directory of the stream", gone),
+            evidence=_evidence(name, node_of(cluster, name).store.where, "the directory of the stream", gone),
             remedies=(
                 restore_storage(cluster, name),
                 _start_without(name, gone),
@@ -340,7 +342,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
             f"Do not start {name} before you restore that name.",
             subject=Subject("setting", f"{name}/server_name"),
             nodes=(name,),
-            evidence=_evidence(name, _place(cluster.node(name)), "assigned to this server name", renamed),
+            evidence=_evidence(name, node_of(cluster, name).store.where, "assigned to this server name", renamed),
             remedies=(keep_name(cluster, name),),
         )
 
@@ -652,7 +654,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
             events := [
                 event
                 for log in seen.value
-                for event in _deletions(cluster.node(name), log)
+                for event in _deletions(node_of(cluster, name), log)
                 if StreamKey(*_split(event.about)) not in existing
             ]
         )
@@ -679,13 +681,13 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
 
 
-def _deletions(node: Node | None, log: Log) -> Iterator[LogEvent]:
+def _deletions(node: Node, log: Log) -> Iterator[LogEvent]:
     """Yield the streams that a log reports as deleted, and those that are deleted unless the node still has them."""
     logged = {
         each.about: each for each in log.events if each.kind is LogKind.STREAM_DELETED and each.peer == NEW_META_GROUP
     }
     yield from logged.values()
-    if node is not None and isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None:
+    if isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None:
         yield from (each for each in log.made_alone if each.about not in logged)
 
 
@@ -787,7 +789,3 @@ def _evidence(node: str, where: str, expected: str, streams: tuple[StreamKey, ..
         EvidenceEntry(node, where, expected, f"{each.name} of account {each.account}")
         for each in sorted(streams)[:_MOST_EVIDENCE]
     )
-
-
-def _place(node: Node | None) -> str:
-    return node.store.where if node is not None else ""

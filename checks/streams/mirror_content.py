@@ -22,21 +22,11 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import gaps_of, reported_at, timing
+from symphony_doctor.internal_api import gaps_of, reported_at, retention, timing
 
 from ..common.clocks import is_young
 from ..common.ongoing_complaints import duration
 from ..common.origins import DISCONNECTED, Link, Links, is_replaced
-from ..common.retention import (
-    LIMITS,
-    NANOSECONDS,
-    led_state,
-    limit,
-    reached_limit,
-    refuses_when_full,
-    removes_acknowledged,
-    setting,
-)
 from ..common.samples import states_before
 from ..common.streams import subject_of
 from ..common.subjects import selects_all
@@ -87,13 +77,13 @@ def mirror_differs(
     for name, state in comparison.links.namesakes():
         contents.setdefault(name, set()).add((state.messages, state.last_sequence))
     for stream in cluster.streams:
-        config, own = stream.config, led_state(stream)
+        config, own = stream.config, retention.led_state(stream)
         if own is None or (config.mirror is None and not config.sources):
             continue
         if contents.get(config.mirror) == {(own.messages, own.last_sequence)}:
             continue
         for link in comparison.links.of(stream):
-            origin = led_state(link.origin)
+            origin = retention.led_state(link.origin)
             if origin is not None and (finding := comparison.judge(link, own, origin)) is not None:
                 yield finding
 
@@ -112,14 +102,14 @@ class _Comparison:
 
     def judge(self, link: Link, own: StreamState, origin: StreamState) -> Finding | None:
         """Return the finding on one mirror or source."""
-        if removes_acknowledged(origin.config) or (link.is_mirror and is_replaced(own, origin)):
+        if retention.removes_acknowledged(origin.config) or (link.is_mirror and is_replaced(own, origin)):
             return None  # JS008 reports a replaced origin
         if link.is_mirror and self._is_ahead(link, own, origin):
             return self._ahead(link, own, origin)
         is_whole = not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
         if is_whole and self._is_stalled(link, own, origin):
             return self._with_sizes(link, self._stalled(link, own, origin))
-        if not link.is_mirror or removes_acknowledged(own.config):
+        if not link.is_mirror or retention.removes_acknowledged(own.config):
             return None
         if (count := self._surplus(own, origin)) > 0 and not _is_archive(own, origin):
             return self._keeps(link, own, origin, count)
@@ -137,9 +127,9 @@ class _Comparison:
 
     def _surplus(self, one: StreamState, other: StreamState) -> int:
         """Return the least number of messages that one stream has, and that the other has removed or skipped."""
-        age = limit(one.config, "max_age")
+        age = retention.limit(one.config, "max_age")
         now = max(self._cluster.observed_at, one.last_at, other.last_at)
-        if age <= limit(other.config, "max_age") and one.first_at + age / NANOSECONDS < now + _EXPIRY:
+        if age <= retention.limit(other.config, "max_age") and one.first_at + age / timing.NANOSECONDS < now + _EXPIRY:
             return 0
         if one.last_sequence < other.last_sequence and _can_shrink(other):
             return 0
@@ -159,7 +149,7 @@ class _Comparison:
             exists = behind > origin.deleted or origin.messages > own.messages
         else:
             # a source has its own sequences, and stores a message with the time of its arrival
-            has_time = bool(own.messages and not removes_acknowledged(own.config)) or not own.last_sequence
+            has_time = bool(own.messages and not retention.removes_acknowledged(own.config)) or not own.last_sequence
             is_older = origin.last_at - own.last_at > self._behind_seconds or _outlives(own, origin)
             behind, exists = int(has_time and is_older), not origin.deleted
         is_recent = self._now - origin.last_at < self._behind_seconds
@@ -170,7 +160,7 @@ class _Comparison:
         return (
             (not is_recent or origin.last_at - own.last_at > 3 * self._behind_seconds)
             and before.last_sequence == own.last_sequence
-            and not (refuses_when_full(own.config) and reached_limit(own))
+            and not (retention.refuses_when_full(own.config) and retention.reached_limit(own))
             and not (self._is_young(own) or self._is_young(origin))
         )
 
@@ -197,8 +187,8 @@ class _Comparison:
 
     def _with_sizes(self, link: Link, found: Finding) -> Finding:
         """Add a limit that can be the cause of missing messages: no other remedy helps while it stays."""
-        size = limit(link.stream.config, "max_msg_size")
-        if size >= limit(link.origin.config, "max_msg_size"):
+        size = retention.limit(link.stream.config, "max_msg_size")
+        if size >= retention.limit(link.origin.config, "max_msg_size"):
             return found
         return replace(
             found,
@@ -219,13 +209,15 @@ class _Comparison:
         )
 
     def _keeps(self, link: Link, own: StreamState, origin: StreamState, count: int) -> Finding:
-        cluster, name, age = self._cluster, link.origin.name, limit(origin.config, "max_age")
+        cluster, name, age = self._cluster, link.origin.name, retention.limit(origin.config, "max_age")
         readers = (
-            f"Reads of {name} can return them too" if setting(own.config, "mirror_direct") else "Its readers get them"
+            f"Reads of {name} can return them too"
+            if retention.setting(own.config, "mirror_direct")
+            else "Its readers get them"
         )
-        has_expired = limit(own.config, "max_age") > age
+        has_expired = retention.limit(own.config, "max_age") > age
         cause = (
-            f"They expired there after {duration(age / NANOSECONDS)}"
+            f"They expired there after {duration(age / timing.NANOSECONDS)}"
             if has_expired
             else "They were purged or deleted there"
         )
@@ -234,7 +226,7 @@ class _Comparison:
         if has_expired:
             return replace(found, remedies=(expire_alike(cluster, link.stream, link.origin),))
         # a purge helps only with messages before the origin's first one
-        if origin.first_sequence - own.first_sequence >= count and not setting(own.config, "deny_purge"):
+        if origin.first_sequence - own.first_sequence >= count and not retention.setting(own.config, "deny_purge"):
             purge = purge_removed(cluster, link.stream, link.origin, origin.first_sequence)
             return replace(found, remedies=(purge, *found.remedies))
         return found
@@ -278,14 +270,19 @@ def _outlives(own: StreamState, origin: StreamState) -> bool:
 def _can_shrink(state: StreamState) -> bool:
     """Tell whether one new message can remove several: by a rollup, or by its size."""
     config = state.config
-    has_rollups = bool(setting(config, "allow_rollup_hdrs")) and limit(config, "max_msgs_per_subject") > 1
-    return has_rollups or (not refuses_when_full(config) and limit(config, "max_bytes") < inf)
+    has_rollups = (
+        bool(retention.setting(config, "allow_rollup_hdrs")) and retention.limit(config, "max_msgs_per_subject") > 1
+    )
+    return has_rollups or (not retention.refuses_when_full(config) and retention.limit(config, "max_bytes") < inf)
 
 
 def _removing_limits(config: StreamConfig) -> dict[str, float]:
     """Return the limits at which a stream removes messages."""
-    is_refusing = refuses_when_full(config)
-    return {key: inf if is_refusing and key in {"max_msgs", "max_bytes"} else limit(config, key) for key in LIMITS}
+    is_refusing = retention.refuses_when_full(config)
+    return {
+        key: inf if is_refusing and key in {"max_msgs", "max_bytes"} else retention.limit(config, key)
+        for key in retention.LIMITS
+    }
 
 
 def _is_archive(mirror: StreamState, origin: StreamState) -> bool:
@@ -294,12 +291,14 @@ def _is_archive(mirror: StreamState, origin: StreamState) -> bool:
     own = _removing_limits(mirror.config)
     wider = {key for key, value in _removing_limits(config).items() if own[key] > value}
     is_bucket = config.name.startswith(_BUCKETS)
-    if setting(config, "subject_delete_marker_ttl"):
+    if retention.setting(config, "subject_delete_marker_ttl"):
         return True  # a marker replaces each removed key, and stays in the mirror
     if is_bucket and "max_age" in wider:
         return False
     # a TTL of single messages passes at different moments, and the chunks of a deleted object are never read
-    has_ttls = setting(config, "allow_msg_ttl") and (not is_bucket or setting(mirror.config, "allow_msg_ttl"))
+    has_ttls = retention.setting(config, "allow_msg_ttl") and (
+        not is_bucket or retention.setting(mirror.config, "allow_msg_ttl")
+    )
     return bool(wider or has_ttls or (config.name.startswith("OBJ_") and origin.messages))
 
 
@@ -308,7 +307,7 @@ def _is_cache(mirror: StreamConfig, origin: StreamConfig) -> bool:
     theirs = _removing_limits(origin)
     is_narrower = any(value < theirs[key] for key, value in _removing_limits(mirror).items())
     is_merging = any(path.endswith(".dest") for path, _ in mirror.settings)
-    return is_narrower or is_merging or bool(setting(mirror, "allow_msg_ttl"))
+    return is_narrower or is_merging or bool(retention.setting(mirror, "allow_msg_ttl"))
 
 
 def _content(state: StreamState) -> str:

@@ -26,10 +26,9 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import gaps_of, read_at, require
+from symphony_doctor.internal_api import gaps_of, read_at, require, retention
 
 from ..common.origins import DISCONNECTED, Link, Links, is_replaced
-from ..common.retention import led_state
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
 from ..common.wording import account_words, by_server_name
 from ..remedies.commands import START, STOP, nats, show
@@ -110,7 +109,7 @@ def mirror_unhealthy(
 def _replaced_origin(links: Links, stream: Stream, mirror: StreamState) -> Stream | None:
     """Return the origin of a mirror if that was deleted and created again."""
     link = next(links.of(stream), None) if stream.config.mirror is not None else None
-    origin = led_state(link.origin) if link is not None else None
+    origin = retention.led_state(link.origin) if link is not None else None
     return link.origin if link is not None and origin is not None and is_replaced(mirror, origin) else None
 
 
@@ -228,7 +227,11 @@ def _is_gone(stream: Stream, names: Iterable[str], existing: Mapping[str, frozen
 
 def _missing(link: Link | None) -> str:
     """Return a sentence on how far a mirror is behind: one without contact reports no lag."""
-    own, origin = (led_state(link.stream), led_state(link.origin)) if link and link.is_mirror else (None, None)
+    own, origin = (
+        (retention.led_state(link.stream), retention.led_state(link.origin))
+        if link and link.is_mirror
+        else (None, None)
+    )
     behind = origin.last_sequence - own.last_sequence if own and origin else 0
     most = "up to " if link is not None and link.filters else ""
     return f" It is behind by {most}{plural(behind, 'message')}." if behind > 0 else ""

@@ -28,9 +28,9 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import gaps_of, require
+from symphony_doctor.internal_api import gaps_of, require, retention
 
-from ..common.streams import largest_reservations, limit_of
+from ..common.streams import largest_reservations
 from ..common.wording import account_words
 from ..remedies.commands import REPORT_JETSTREAM, edit, push_commands, report
 from ..remedies.scaling import edit_stream
@@ -78,7 +78,7 @@ def storage_nearly_full(
     for node, jetstream in sorted(servers.items()):
         yield from _limits(cluster, node, jetstream, most_percent, full_percent)
     for stream in cluster.streams:
-        if stream.state is not None and stream.by_leader and '"new"' in dict(stream.config.settings).get("discard", ""):
+        if stream.state is not None and stream.by_leader and retention.refuses_when_full(stream.config):
             yield from _stream(cluster, stream, stream.state, most_percent, full_percent)
     for node, store in sorted(stores.items()):
         disk = store.value.disk
@@ -122,8 +122,7 @@ def _largest(cluster: Cluster, streams: Iterable[StreamState], used: int, *, all
     parts = []
     for state in sorted(streams, key=size, reverse=True)[:_MOST_NAMED]:
         if used > 0 and size(state) >= _NOTABLE * used:
-            settings = dict(state.config.settings)
-            is_limited = any(limit_of(settings, key) > 0 for key in ("max_bytes", "max_msgs", "max_age"))
+            is_limited = any(retention.number(state.config, key) for key in ("max_bytes", "max_msgs", "max_age"))
             parts.append(
                 f"{state.config.name} of account {account_words(cluster, state.account)} takes "
                 f"{size_words(size(state))} ({min(100, 100 * size(state) // used)} %)"
@@ -220,9 +219,8 @@ def _accounts(cluster: Cluster, most: float, full: float) -> Iterator[Finding]:
 
 
 def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, full: float) -> Iterator[Finding]:
-    settings = dict(stream.config.settings)
     for key, used in (("max_bytes", state.stored_bytes), ("max_msgs", state.messages)):
-        limit = limit_of(settings, key)
+        limit = retention.number(stream.config, key)
         if limit <= 0 or 100 * used / limit < most:
             continue
         percent = 100 * used / limit

@@ -22,11 +22,10 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import require, retention
 
 from ..common.consumers import Reader, consumer_info, consumer_subject, deliveries, delivery_gaps
 from ..common.origins import Link, Links
-from ..common.retention import setting
 from ..common.streams import members_of, subject_of
 from ..common.subjects import overlap, own_subjects
 from ..common.wording import account_words, listing, verb
@@ -68,7 +67,7 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
     # the subjects of buckets are reserved for them
     for stream in (each for each in cluster.streams if not each.name.startswith(("KV_", "OBJ_", "$"))):
         subjects = own_subjects(stream.config)
-        if not subjects or setting(stream.config, "no_ack"):
+        if not subjects or retention.setting(stream.config, "no_ack"):
             continue
         yield from unknown
         unknown.clear()

@@ -11,9 +11,8 @@ from symphony_doctor.engine.verified import verified_of
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.jetstream import Replica
-from symphony_doctor.model.lookup import items_of, routes_between
+from symphony_doctor.model.lookup import items_of, leader_views, meta_leader, routes_between
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
-from symphony_doctor.model.reported import leader_views, meta_leader
 from symphony_doctor.model.timeline import DAY, Timeline
 from symphony_doctor.timeline.episodes import timeline_of
 

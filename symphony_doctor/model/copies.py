@@ -16,8 +16,7 @@ from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation, is
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream, StreamState
-from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.reported import reported_consumers
+from symphony_doctor.model.lookup import by_key, reported_consumers
 
 _SWEPT: Final = 2 * timing.INTEREST_SWEEP
 """Seconds after its start within which a server removes acknowledged messages."""

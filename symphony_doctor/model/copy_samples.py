@@ -13,7 +13,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copy_comparison import Comparison, Copy, Removals, copy_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState
-from symphony_doctor.model.reported import is_healthy, reported_streams
+from symphony_doctor.model.lookup import is_healthy, reported_streams
 from symphony_doctor.model.retention import led_state, removes_acknowledged
 
 _QUIET: Final = 2 * timing.LOST_QUORUM

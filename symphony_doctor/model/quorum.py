@@ -11,8 +11,8 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaPeer, MetaView
+from symphony_doctor.model.lookup import leader_views, meta_view
 from symphony_doctor.model.raft import name_of_peer, peer_id
-from symphony_doctor.model.reported import leader_views, meta_view
 
 
 class Quorum(Struct, frozen=True):

@@ -10,10 +10,10 @@ from msgspec.structs import astuple
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore
+from symphony_doctor.model.lookup import is_healthy, meta_leader, meta_view, reported_streams
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
-from symphony_doctor.model.reported import is_healthy, meta_leader, meta_view, reported_streams
 from symphony_doctor.safety.node_store import (
     StreamKey,
     assignments_in,

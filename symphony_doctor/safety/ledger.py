@@ -286,7 +286,11 @@ def _followers(
         is_unconfirmed = comparison.lag(leader, copy) and copy.removed > leader.removed
         short = [server] if is_unconfirmed or comparison.relation(copy, leader) is not Relation.SAME else []
         # a follower that is behind still has messages that the leader has rightly removed
-        if comparison.relation(leader, copy) is not Relation.SAME and not comparison.lag(copy, leader):
+        if (
+            comparison.relation(leader, copy) is not Relation.SAME
+            and not comparison.lag(copy, leader)
+            and copy != leader
+        ):
             short.append(led.leader)
         text = f"stream {name} has {_contents(copy)} on {server}, but {_contents(leader)} on its leader {led.leader}"
         yield from (Difference(Kind.MESSAGES, name, text, each, leader_lacks=each == led.leader) for each in short)

@@ -10,9 +10,8 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore, UnusedStore
-from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.reported import is_healthy, reported_streams
 from symphony_doctor.safety.next_start import configured_system_account
 
 _CLUSTERED: Final = 2

@@ -12,10 +12,10 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Assignment, Stream
+from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
-from symphony_doctor.model.reported import reported_consumers
 from symphony_doctor.safety.node_store import StreamKey, assignments_in, held_streams, meta_logs
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 

@@ -23,9 +23,9 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import Position, UnusedStore, unlisted_accounts
+from symphony_doctor.model.lookup import leader_views
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.reported import leader_views
 from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.safety.node_store import (
     YOUNG,

@@ -14,12 +14,11 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.model.lookup import by_key, items_of
+from symphony_doctor.model.lookup import by_key, items_of, leader_views, reported_consumers
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.quorum import absent_members, has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.reported import leader_views, reported_consumers
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in
 from symphony_doctor.model.words import first_few, join_names, plural

@@ -13,10 +13,10 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.quorum import Quorum, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
-from symphony_doctor.model.reported import reported_consumers
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
