@@ -31,8 +31,8 @@ UV = (sys.executable, "-m", "uv")
 
 PYTHON_PACKAGES = frozenset(
     ("bzip2", "libexpat", "libffi", "liblzma", "libmpdec", "libpython", "libzlib", "openssl", "python", "zstd")
-)
-"""Packages of conda-forge with Python and the libraries that its modules need."""
+) | {"libgcc"}
+"""Packages of conda-forge with Python and the libraries that its modules need. Modules in Rust need libgcc."""
 
 UNUSED = frozenset(
     [

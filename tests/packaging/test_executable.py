@@ -13,7 +13,8 @@ import pytest
 
 from symphony_doctor.lab.state import load_state
 
-GLIBC = ("libm.so.6", "libpthread.so.0", "libutil.so.1")
+GLIBC = ("libm.so.6", "libpthread.so.0", "libutil.so.1", "libdl.so.2", "librt.so.1")
+IMPORTED_LATE = ("cryptography.x509.base", "fastcrc.crc32", "wsproto.frame_protocol")
 PROGRAM = os.environ.get("SYMPHONY_DOCTOR_PROGRAM", "")
 
 pytestmark = pytest.mark.skipif(not PROGRAM, reason="SYMPHONY_DOCTOR_PROGRAM does not name an executable file")
@@ -84,13 +85,6 @@ def test_child_processes_run_modules_of_the_file(tmp_path: Path) -> None:
     assert b"ACCOUNT" in done.stdout
 
 
-@pytest.mark.parametrize("module", ["fastcrc.crc32", "wsproto.frame_protocol"])
-def test_libraries_that_are_imported_late_can_be_loaded(module: str) -> None:
-    done = run(PROGRAM, "-I", "-m", module)
-
-    assert done.returncode == 0, done
-
-
 def test_completion_works_whatever_the_name_of_the_file(tmp_path: Path) -> None:
     other = tmp_path / "doctor-x86_64"
     other.symlink_to(Path(PROGRAM).resolve())
@@ -125,7 +119,9 @@ def test_it_needs_glibc_alone_and_writes_nothing(tmp_path: Path) -> None:
     subprocess.run(["mount", "--bind", "/proc", root / "proc"], check=True)
     try:
         done = run("chroot", root, "/doctor", "run", "--server", "127.0.0.1:1", PATH=os.environ["PATH"])
+        late = [run("chroot", root, "/doctor", "-I", "-m", each, PATH=os.environ["PATH"]) for each in IMPORTED_LATE]
     finally:
         subprocess.run(["umount", root / "proc"], check=True)
     assert "127.0.0.1:1" in done.stdout, done
+    assert [each.stderr.splitlines()[-1:] for each in late if each.returncode] == []
     assert files() == before
