@@ -14,6 +14,7 @@ from symphony_doctor.model import retention, timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.finding import with_condition
+from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.lookup import (
     by_key,
     items_of,
@@ -48,6 +49,8 @@ def one_sample(reason: str) -> Callable[[Check], Check]:
 
 
 __all__ = [
+    "ALL_INTERFACES",
+    "DEFAULT_UI_PORT",
     "by_key",
     "gaps_of",
     "held_by",

@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import require, route_addresses
+from symphony_doctor.internal_api import ALL_INTERFACES, require, route_addresses
 
 from ..common.wording import listing, verb
 from ..remedies.commands import configure, edit
@@ -158,10 +158,7 @@ def _client_addresses(cluster: Cluster, node: Node) -> tuple[_Address, ...]:
     if isinstance(node.nats_config, Seen):
         listen = node.nats_config.value.client
         hosts.append(listen.host if listen is not None else None)
-    return tuple(dict.fromkeys((host.lower(), port) for host in hosts if host and host not in _EVERYWHERE and port))
-
-
-_EVERYWHERE = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound
+    return tuple(dict.fromkeys((host.lower(), port) for host in hosts if host and host not in ALL_INTERFACES and port))
 
 
 def _own(addresses: tuple[_Address, ...]) -> str:

@@ -24,14 +24,11 @@ from symphony_doctor.api import (
     SymphonyConfig,
     check,
 )
-from symphony_doctor.internal_api import require, route_addresses
+from symphony_doctor.internal_api import DEFAULT_UI_PORT, require, route_addresses
 
 from ..common.route_targets import host_of
 from ..common.wording import listing
 from ..remedies.commands import configure, edit
-
-_DEFAULT_UI_PORT = 8080
-
 
 _KEYS = {"client": "port", "WebSocket": "websocket.port"}
 
@@ -166,7 +163,7 @@ def _nats_ports(config: NatsConfig) -> Iterator[_Port]:
 
 def _ui_port(config: SymphonyConfig) -> _Port:
     where = next((each.where for each in config.settings if each.path == ("network", "uiport")), config.path)
-    return _Port("UI", None, config.ui_port or _DEFAULT_UI_PORT, where)
+    return _Port("UI", None, config.ui_port or DEFAULT_UI_PORT, where)
 
 
 def _configured(config: NatsConfig) -> frozenset[tuple[str, int]]:

@@ -15,15 +15,10 @@ from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
-from symphony_doctor.model.listeners import Listeners
+from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT, Listeners
 
 if TYPE_CHECKING:
     from symphony_doctor.assemble.addresses import RouteMap
-
-DEFAULT_UI_PORT = 8080
-"""The product's own where symphony.config sets no network.uiport."""
-
-_EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 
 
 def listeners_of(node: Node, server_name: Evidence[str], routes: RouteMap) -> Evidence[Listeners]:
@@ -36,7 +31,7 @@ def listeners_of(node: Node, server_name: Evidence[str], routes: RouteMap) -> Ev
     labels = {node.name, *([server_name.value] if isinstance(server_name, Seen) else [])}
     return Seen(
         Listeners(
-            hosts=tuple(sorted(_hosts(node, routes) - _EVERYWHERE)),
+            hosts=tuple(sorted(_hosts(node, routes) - ALL_INTERFACES)),
             labels=tuple(sorted(label.lower() for label in labels)),
             ui=_ui(node),
             websocket=_websocket(node),

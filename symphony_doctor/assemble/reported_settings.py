@@ -13,12 +13,12 @@ from symphony_doctor.model.configuration import Listen, NatsConfig, Setting
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import JetStream
+from symphony_doctor.model.listeners import ALL_INTERFACES
 from symphony_doctor.model.server import Server
 
 Change: TypeAlias = tuple[NatsConfig, str]
 """A configuration with one more setting, and the value of that as it is shown."""
 
-_EVERYWHERE: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 _LISTENING: Final = ("host", "port", "listen")
 
 
@@ -90,7 +90,7 @@ def _listening(config: NatsConfig, server: Server, path: tuple[str, ...]) -> Cha
 
 
 def _listen(host: str, port: int) -> Listen:
-    return Listen(None if host in _EVERYWHERE else host, port, "VARZ")
+    return Listen(None if host in ALL_INTERFACES else host, port, "VARZ")
 
 
 def _limit(config: NatsConfig, jetstream: JetStream, path: tuple[str, ...]) -> Change | None:

@@ -8,6 +8,8 @@ from msgspec import Struct
 
 from symphony_doctor.model.evidence import Evidence
 
+DEFAULT_UI_PORT = 8080
+ALL_INTERFACES = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 LOOPBACK_HOSTS: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 """The usual names of the local machine."""
 

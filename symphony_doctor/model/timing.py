@@ -30,8 +30,6 @@ ORPHAN_SWEEP: Final = 30.0
 """Until a started server deletes streams that the meta group does not know (jetstream_cluster.go, checkForOrphans)."""
 USAGE_UPDATE: Final = 1.5
 """Between two reports of an account's usage to the other servers (jetstream.go, usageTick)."""
-RESTORE_STALLED: Final = 5.0
-"""Without a chunk, until a server gives up a restore (jetstream_api.go, activityInterval)."""
 
 PING: Final = 120.0
 """Between two pings to a client, by default (const.go, DEFAULT_PING_INTERVAL)."""

@@ -17,7 +17,7 @@ from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.listeners import DEFAULT_UI_PORT, LOOPBACK_HOSTS
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources import http, ports
@@ -29,7 +29,6 @@ from symphony_doctor.sources.nats.finder import ServerFinder, brief
 from symphony_doctor.sources.nats.greetings import Greetings, unreachable_address
 from symphony_doctor.sources.nats.own_users import LIFETIME, Signers
 from symphony_doctor.sources.node_addresses import (
-    DEFAULT_UI_PORT,
     client_addresses,
     default_addresses,
     given_first,

@@ -8,11 +8,10 @@ from typing import Final
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.listeners import DEFAULT_UI_PORT, LOOPBACK_HOSTS
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.observation import Address, NodeFiles
 
-DEFAULT_UI_PORT: Final = 8080
 _LOOPBACK: Final = "127.0.0.1"
 
 

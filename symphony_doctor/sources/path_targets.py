@@ -15,7 +15,7 @@ from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.client_path import Endpoint, PathSource, Protocol
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
-from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
 from symphony_doctor.model.load_balancer import Forwarding, Layer, ProxyListener, Service
 from symphony_doctor.sources.discovery.container import AddressMap
 
@@ -24,7 +24,6 @@ READY: Final = "/api/v1/ready"
 _MOST: Final = 16
 """Addresses of each source that are tried."""
 
-_EVERYWHERE: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 _PROTOCOLS: Final = {Service.UI: Protocol.HTTP, Service.WEBSOCKET: Protocol.WEBSOCKET, Service.NATS: Protocol.NATS}
 _WEB_PORTS: Final = frozenset({80, 443})
 
@@ -141,7 +140,7 @@ def _listener(
         return None
     if service is Service.UI and not READY.startswith(path):
         return None
-    bound = "" if listener.host in _EVERYWHERE else listener.host
+    bound = "" if listener.host in ALL_INTERFACES else listener.host
     address = bound or ("127.0.0.1" if is_here else "")
     own = _names(listener, is_here=is_here)
     name = next(iter(own or (names if forwarding.layer is Layer.TCP or not address else ())), address)
@@ -202,7 +201,7 @@ def _websocket(node: Node, cluster: Cluster, outside: AddressMap, page: Endpoint
         return None
     # an address that was given for a node without files may be that of a load balancer
     own = [_host(node.client_url)] if node.directory is not None and node.client_url else []
-    hosts = [*own, *_route_hosts(node, cluster)] if bound in _EVERYWHERE else [bound]
+    hosts = [*own, *_route_hosts(node, cluster)] if bound in ALL_INTERFACES else [bound]
     is_contained = node.directory in outside.containers
     host = next((each for each in hosts if each not in LOOPBACK_HOSTS or _shares_loopback(node, cluster)), None)
     place = outside.place(node.directory, hosts[0] if is_contained and hosts else host, port)
@@ -234,11 +233,11 @@ def _only_address(node: Node) -> Endpoint | None:
     if isinstance(node.server, Seen):
         # VARZ has client_advertise in place of the address that the server listens on
         host, port = node.server.value.client_host, node.server.value.client_port
-        return None if host in _EVERYWHERE else Endpoint(Protocol.NATS, host.lower(), port)
+        return None if host in ALL_INTERFACES else Endpoint(Protocol.NATS, host.lower(), port)
     if isinstance(node.greeting, Missing) or isinstance(node.nats_config, Missing):
         return None
     config, urls = node.nats_config.value, node.greeting.value.connect_urls
-    is_bound = config.client is not None and (config.client.host or "") not in _EVERYWHERE
+    is_bound = config.client is not None and (config.client.host or "") not in ALL_INTERFACES
     is_single = is_bound or any(each.path == ("client_advertise",) for each in config.settings)
     # a server lists its own address first
     return parse_endpoint(urls[0], "nats") if is_single and urls else None

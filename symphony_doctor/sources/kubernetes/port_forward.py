@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.kubernetes import Pod
+from symphony_doctor.model.listeners import DEFAULT_UI_PORT
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.texts import with_texts
 from symphony_doctor.sources.child_start import child_process
@@ -24,7 +25,6 @@ from symphony_doctor.sources.files.file_system import UnreachedError
 from symphony_doctor.sources.nats.own_users import Signers
 from symphony_doctor.sources.network import query_network
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.node_addresses import DEFAULT_UI_PORT
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers
 from symphony_doctor.sources.reading import Reading
