@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import html
 import json
 import re
 from collections.abc import Iterable, Iterator
@@ -222,7 +221,7 @@ def _spellings(secret: str) -> Iterator[tuple[str, str]]:
         yield "json", escaped.replace("<", "\\u003c").replace(">", "\\u003e").replace("&", "\\u0026")
         yield "json", json.dumps(escaped, ensure_ascii=ascii_only)[1:-1]
     yield "python", repr(secret)[1:-1]
-    markup = html.escape(secret, quote=False)
+    markup = secret.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
     yield "html", markup
     for quotes in (("&quot;", "&#x27;"), ("&quot;", "&apos;"), ("&#34;", "&#39;"), ("&quot;", "'")):
         yield "html", markup.replace('"', quotes[0]).replace("'", quotes[1])

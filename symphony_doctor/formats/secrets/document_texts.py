@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import html
 import json
 import re
 from collections.abc import Callable
@@ -36,6 +35,7 @@ def change_texts(document: str, form: Form, change: Callable[[str], str]) -> str
     """Return the document with each text in it changed; one that stays the same is left as it is spelt."""
     if form is Form.PLAIN:
         return change(document)
+    import html  # noqa: PLC0415 - the screen does not need its table of entities
 
     def quoted(match: re.Match[str]) -> str:
         try:
