@@ -22,10 +22,10 @@ _POLL = 0.02
 _LAST_WORDS = 2000
 
 
-def start_server(root: Path, lab: LabState, node: NodeState) -> Process:
+def start_server(root: Path, lab: LabState, node: NodeState, directory: Path | None = None) -> Process:
     """Start a node's server in its directory, from which its relative paths count."""
     name = node.address.name
-    directory = root / name
+    directory = directory or root / name
     return processes.start(
         (node.server or lab.server, "-c", str(directory / layout.NATS_CONFIG), *node.arguments),
         directory=directory,

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import attrgetter, itemgetter
+from statistics import median
 from typing import Final
 
 from msgspec import Struct
@@ -125,8 +126,6 @@ def _aligned(history: NodeHistory, reference: NodeHistory | None) -> NodeHistory
     # a single pair can be two elections of the same node
     if abs(best) <= 1 or (votes[best] - votes[0] <= 1 and not _as_zone(best)):
         return history
-    from statistics import median  # noqa: PLC0415 - only for clocks that differ
-
     shift = median(each for each in apart if best - 1 <= each < best + 1)
     first, last = history.lane.covered
     lane = replace(history.lane, covered=(first + shift, last + shift), shift=history.lane.shift + shift)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING
 
-from symphony_doctor.lab import control, layout, leadership, mirrors, processes, sample_data, startup
+from symphony_doctor.lab import control, layout, leadership, mirrors, sample_data, startup
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.ports import HOST, Reservation
+from symphony_doctor.lab.state import NodeState
 
 if TYPE_CHECKING:
     from symphony_doctor.lab.servers import LabServers
@@ -72,14 +73,7 @@ async def foreign_cluster(lab: LabServers, name: str, *, host: str = HOST) -> Ma
     for each in foreign:
         directory = lab.root / "other-cluster" / each.name
         layout.write_node(directory, each, foreign, identity)
-        lab.state.helpers.append(
-            processes.start(
-                (lab.state.server, "-c", str(directory / layout.NATS_CONFIG)),
-                directory=directory,
-                output=lab.root / startup.RUN / f"{each.name}.out",
-                detached=lab.state.detached,
-            )
-        )
+        lab.state.helpers.append(startup.start_server(lab.root, lab.state, NodeState(each), directory))
     lab.save()
     address = f"{host}:{foreign[0].route_port}"
     await common.reconfigure(lab, name, "  routes: [\n", f"  routes: [\n    nats-route://{address},\n")

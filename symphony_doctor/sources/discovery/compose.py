@@ -25,6 +25,7 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.sources.discovery.container import Container, Mounted
 from symphony_doctor.sources.discovery.docker import Docker
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, Search, directories_in
+from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.files.reading import is_directory, read_text, text_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 
@@ -341,10 +342,7 @@ def _by_mounted_files(name: str, container: Container) -> NodeDirectory | None:
 
 
 def _is_file(path: Path | None) -> bool:
-    try:
-        return path is not None and path.is_file()
-    except OSError:
-        return False
+    return path is not None and LOCAL.kind(path) == "file"
 
 
 def _environment(places: _Places, service: compose_file.Service) -> dict[str, str]:

@@ -11,12 +11,11 @@ from symphony_doctor.formats.symphony_config import storage_location
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import Search, directories_in
 from symphony_doctor.sources.discovery.systemd import units
-from symphony_doctor.sources.files.reading import list_directory, read_file, text_of
-from symphony_doctor.sources.host.environment import LocalServers, local_instance
+from symphony_doctor.sources.files.reading import list_directory, read_file
+from symphony_doctor.sources.host.environment import LocalServers, local_instance, read_words
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory
 
 _PROGRAM = re.compile(r"(?:.*/)?symphony(?!-doctor)[\w.-]*")
-_COMMAND_LIMIT = 256 * 1024
 _MOST_PROCESSES = 200_000
 
 
@@ -70,7 +69,7 @@ def _by_processes(search: Search) -> None:
     here = _link(processes / "self" / "ns" / "mnt")
     for number in sorted(filter(str.isdecimal, names.value if isinstance(names, Seen) else ()), key=int):
         process = processes / number
-        words = _command(process / "cmdline")
+        words = read_words(process / "cmdline")
         if not _PROGRAM.fullmatch(program_of(words)):
             continue
         namespace = _link(process / "ns" / "mnt")
@@ -85,11 +84,6 @@ def _by_processes(search: Search) -> None:
         for directory, said in places:
             if search.take(search.at(directory), f"{said} of process {number} ({Path(words[0]).name})"):
                 break
-
-
-def _command(file: Path) -> list[str]:
-    text = text_of(read_file(file, _COMMAND_LIMIT))
-    return text.rstrip("\0").split("\0") if text else []
 
 
 def _link(path: Path) -> str | None:

@@ -24,7 +24,7 @@ from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.discovery.search import FILES, Search, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
-from symphony_doctor.sources.files.reading import list_directory, read_file
+from symphony_doctor.sources.files.reading import list_directory, read_file, text_of
 from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 
@@ -135,7 +135,7 @@ def _instance(
 
 def _unit_in(process: Path) -> str:
     """Return the unit of Symphony that a process belongs to by its cgroup, such as one of ``systemd-run``."""
-    found = _IN_UNIT.search("".join(_texts(process / "cgroup")))
+    found = _IN_UNIT.search("".join(read_words(process / "cgroup")))
     return found[1] if found else ""
 
 
@@ -188,14 +188,14 @@ def _unit_of(directory: Path, search: Search, machine: Iterable[SymphonyUnit]) -
 
 
 def _variables(process: Path) -> dict[str, str]:
-    return dict(each.partition("=")[::2] for each in _texts(process / "environ") if "=" in each)
+    return dict(each.partition("=")[::2] for each in read_words(process / "environ") if "=" in each)
 
 
 def _local_servers(processes: Path) -> Iterator[LocalServer]:
     names = list_directory(processes, _MOST_PROCESSES)
     for number in filter(str.isdecimal, names.value if isinstance(names, Seen) else ()):
         # there may be thousands
-        words = _texts(f"{processes}/{number}/cmdline")
+        words = read_words(f"{processes}/{number}/cmdline")
         if _SERVER.fullmatch(program_of(words)):
             yield LocalServer(processes / number, _config_of(processes / number, words))
 
@@ -247,6 +247,7 @@ def _is_same(one: Path, other: Path) -> bool:
         return False
 
 
-def _texts(file: Path | str) -> list[str]:
-    found = read_file(file, _LIMIT)
-    return found.value.decode("utf-8", "replace").rstrip("\0").split("\0") if isinstance(found, Seen) else []
+def read_words(file: Path | str) -> list[str]:
+    """Return the words of a file in /proc, which zero bytes separate; none if it is empty or cannot be read."""
+    text = text_of(read_file(file, _LIMIT))
+    return text.rstrip("\0").split("\0") if text else []
