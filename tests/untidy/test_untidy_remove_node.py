@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.lab import sample_data
 from tests.support.program import PROGRAM, crashing_service, lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
@@ -118,6 +119,7 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
                 assert (stopped.status, "remove the peer ..." in stopped.output) == (1, False)
                 assert {node.name: node.pid for node in one.lab.nodes} == before | {"node2": None, name: None}
                 await one.lab.start_node("node2")
+                await sample_data.wait_settled(one.lab, sorted(before.keys() - {name}), within=audit.WITHIN)
                 assert (await commands.run(command)).status == 0
             assert [each.name for each in one.lab.nodes if each.pid is None] == [name]
             _expect_replicated_consumers(one)
