@@ -11,7 +11,6 @@ import subprocess
 import time
 from collections.abc import Callable
 
-import nats.errors
 import pytest
 
 from symphony_doctor.changes.access import RepairAccess, endpoints_of, log_in
@@ -19,6 +18,7 @@ from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.secrets import find as secret_values
+from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.login import connect
 from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.cluster import Lab
@@ -111,7 +111,7 @@ def test_a_made_user_can_do_nothing_but_what_its_step_needs(start: Callable[...,
             answer = await client.request(allowed, b"", timeout=5)
             assert json.loads(answer.data)["config"]["name"] == stream
             for subject in (f"$JS.API.STREAM.DELETE.{stream}", "$KV.symphony_roles.record-0", "$JS.API.INFO"):
-                with pytest.raises((TimeoutError, nats.errors.Error)):
+                with pytest.raises(RequestFailed, match="permissions violation"):
                     await client.request(subject, b"", timeout=0.5)
 
     asyncio.run(use())
