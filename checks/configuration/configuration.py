@@ -358,7 +358,7 @@ _NEEDS_START = "not supported"
 """In the reason of a refused reload: the file is valid, and only a start loads it."""
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "CF011",
     name="config-not-loaded",

@@ -32,7 +32,7 @@ _LIMITS = ("max_mem", "max_file")
 _Sizes = dict[str, Seen[int | None]]
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "CF003",
     name="jetstream-limits",

@@ -39,7 +39,7 @@ _CONSEQUENCES = {
 }
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "CF014",
     name="next-start-separates",

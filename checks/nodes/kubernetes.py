@@ -121,7 +121,7 @@ def pod_restarting(
         )
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check("K8002", name="volume-not-persistent", severity=Severity.ERROR, needs=(Kind.POD, Kind.STORE))
 def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The JetStream store of a container is not on a persistent volume.
@@ -189,7 +189,7 @@ def _store_not_mounted(node: str, path: str) -> Finding:
     )
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check("K8003", name="pods-on-one-machine", severity=Severity.WARNING, needs=(Kind.POD,), compares=True)
 def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
     """So many pods are on one machine or in one zone that its loss stops the cluster.
@@ -240,7 +240,7 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check("K8004", name="no-disruption-budget", severity=Severity.WARNING, needs=(Kind.POD,))
 def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
     """No PodDisruptionBudget protects the pods of the cluster.
@@ -282,7 +282,7 @@ def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check("K8005", name="liveness-needs-quorum", severity=Severity.ERROR, needs=(Kind.POD,))
 def liveness_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A liveness probe kills nodes that wait for a quorum.
@@ -319,7 +319,7 @@ def liveness_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "K8006",
     name="service-not-sticky",
@@ -376,7 +376,7 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check("K8007", name="pod-name-not-stable", severity=Severity.ERROR, needs=(Kind.POD,))
 def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A server gets a new name with each restart of its pod, because the pod is not in a StatefulSet.
@@ -421,7 +421,7 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check("K8008", name="start-needs-quorum", severity=Severity.ERROR, needs=(Kind.POD,))
 def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Pods become ready only with a quorum, but cannot form one before they are ready.
@@ -483,7 +483,7 @@ def _deadlocks(pod: Pod, route_labels: set[str]) -> Iterator[tuple[str, Remedy]]
         )
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check("K8009", name="ingress-backend", severity=Severity.ERROR, needs=(Kind.POD, Kind.LISTENERS))
 def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An Ingress forwards to a missing port of the nodes, or with the wrong protocol.

@@ -123,7 +123,7 @@ def _name_cluster(nodes: list[str], name: str | None) -> Remedy:
     )
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "RT002",
     name="route-missing",

@@ -48,7 +48,7 @@ from ..remedies.commands import RESTART, copy_key, edit
 _Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "RT007",
     name="route-tls",

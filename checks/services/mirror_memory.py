@@ -25,7 +25,7 @@ from ..remedies.commands import edit, restart
 _SUGGESTED = 256 * 2**20
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "SY005",
     name="no-memory-for-mirrors",

@@ -416,7 +416,7 @@ def _unreachable_streams(
     return found
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "DL004",
     name="store-change-pending",

@@ -346,7 +346,7 @@ _TEMPORARY = re.compile(r"/(?:dev/shm|run)/.*|/tmp/(?:[^/]+/)?jetstream")
 """Directories that a reboot empties. Deeper ones are those of tests."""
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "JS015",
     name="store-temporary",

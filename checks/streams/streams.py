@@ -48,7 +48,7 @@ from ..remedies.scaling import resubmit, set_replicas
 from ..remedies.single_copies import scale_if_small
 
 
-@one_sample("a setting does not change by itself")
+@one_sample("only an operator changes a setting")
 @check(
     "JS001",
     name="replicas-too-low",

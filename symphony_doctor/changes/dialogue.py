@@ -41,7 +41,7 @@ class Dialogue(Struct, frozen=True):
             (self.err if self.is_json else self.out)(self._clean(text).rstrip("\n"))
 
     def show(self, lines: Iterable[str]) -> None:
-        """Print indented lines. No name in them can start a line of its own."""
+        """Print indented lines. No name in them can start a new line."""
         self.tell("\n".join(" " * (len(each) - len(each.lstrip(" "))) + one_line(each) for each in lines))
 
     def warn(self, text: str) -> None:

@@ -146,7 +146,7 @@ class Frame:
     async def wait_for(
         self, is_reached: Callable[[Report], bool], seconds: float, checks: Sequence[Check] | None = None
     ) -> bool:
-        """Diagnose until a goal is reached or the time is over, and tell whether it is reached."""
+        """Diagnose until a goal is reached or the time is over. Return true if it is reached."""
         async for attempt in poll(seconds):
             began = time.process_time()
             if is_reached((await self.diagnose(checks))[0]):

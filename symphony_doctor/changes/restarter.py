@@ -29,7 +29,7 @@ from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, l
 from symphony_doctor.steps.containers import pod_of
 
 WITHIN: Final = 180.0
-"""Seconds in which a node must be healthy again. They begin anew whenever it loads or fetches more data."""
+"""Seconds in which a node must be healthy again. They begin again whenever it loads or fetches more data."""
 
 _EXITED: Final = 10.0
 """Seconds for which a log must end with a new fatal line: the next attempt of the service manager can succeed."""
@@ -45,7 +45,7 @@ _HEALTH: Final = frozenset(Goal.CURRENT.value.split(","))
 
 
 class RestartFailed(DoctorError):  # noqa: N818 - named by what it is
-    """A node did not stop or did not return. The message names it, and says why."""
+    """A node did not stop or did not return. The message names it and the reason."""
 
     exit_code = 1
 
@@ -62,7 +62,7 @@ class Phase(StrEnum):
 class Restarter:
     """The restarts of one change. Its methods raise ``GateRefused`` and ``RestartFailed``.
 
-    A node must return ``within`` so many seconds. ``note`` is told each phase of a node.
+    A node must return ``within`` so many seconds. ``note`` gets each phase of a node.
     """
 
     current = ""

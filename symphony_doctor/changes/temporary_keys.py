@@ -43,7 +43,7 @@ class KeyRecord(Struct, frozen=True):
         self._write(journals.REMOVED, account, public)
 
     def left(self) -> list[tuple[str, str]]:
-        """Return the keys of all clusters that are not known to be removed, each after its account."""
+        """Return the keys of all clusters whose removal is unconfirmed, each after its account."""
         last = last_of_each(self.journal.entries()).values()
         return [(each.parameters["account"], each.parameters["key"]) for each in last if each.phase == journals.ADDED]
 
@@ -141,7 +141,7 @@ class AccountClients(AsyncExitStack):
                 await self.remove_key(account, public)
 
     async def remove_key(self, account: str, public: str) -> None:
-        """Remove a temporary key, or tell why it stays."""
+        """Remove a temporary key, or report why it stays."""
         try:
             logins, system = await self._open()
             is_gone = await logins.remove_key(system, account, public, self._servers)

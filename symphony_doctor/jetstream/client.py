@@ -263,7 +263,7 @@ class JetStream(Connection, frozen=True):
             await self.change(f"$JS.API.STREAM.DELETE.{name}", object, outcome=outcome)
 
     async def message(self, stream: str, sequence: int, *, or_next: bool = False) -> Message | None:
-        """Return a stored message; ``None`` if there is none."""
+        """Return a stored message; ``None`` if it does not exist."""
         body = {"seq": sequence, "next_by_subj": ">"} if or_next else {"seq": sequence}
         with ignoring(Code.NO_MESSAGE):
             return (await self.read(f"$JS.API.STREAM.MSG.GET.{stream}", _Stored, body)).message

@@ -1,6 +1,6 @@
 """The responses of servers, with the fields that are used.
 
-A configuration stays the server's own JSON: an update resets what it omits, and a newer server has more settings.
+A configuration stays the server's own JSON: an update resets omitted keys, and a newer server has more settings.
 """
 
 from __future__ import annotations

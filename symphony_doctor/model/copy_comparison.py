@@ -106,7 +106,7 @@ class Removals(Struct, frozen=True):
     overwrites: bool = True
     denies_delete: bool = False
     history: int = 0
-    """the values of each key, in a bucket in which a message replaces only those of its own key"""
+    """the values of each key, in a bucket in which a message replaces only those with the same key"""
 
     @classmethod
     def of(cls, config: StreamConfig) -> Removals:

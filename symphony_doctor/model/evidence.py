@@ -44,7 +44,7 @@ class Seen(Struct, Generic[T_co], frozen=True):
     __ne__ = object.__ne__
 
     def __hash__(self) -> int:
-        """Hash what is compared."""
+        """Hash the compared fields."""
         return hash(self._content)
 
     @property

@@ -20,7 +20,7 @@ def items_of(evidence: Evidence[Iterable[T]]) -> tuple[T, ...]:
 
 
 def node_of(cluster: Cluster, name: str) -> Node:
-    """Return the node of that name. If there is none, all evidence of the result is missing."""
+    """Return the node of that name. For an unknown name, all evidence of the result is missing."""
     return cluster.node(name) or Node(name)
 
 

@@ -1,4 +1,4 @@
-"""Whether the gate's answer can change by itself, so that a command should ask again."""
+"""Whether the gate's answer can soon be different, so that a command should ask again."""
 
 from __future__ import annotations
 
