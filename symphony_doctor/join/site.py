@@ -197,7 +197,7 @@ class Site:
     ) -> None:
         """Stop nodes, one after the other. ``verify`` runs after the gate, and can prevent the stop by raising.
 
-        Without a ``consent``, the stop is one that the plan names: ``check_stops`` has asked the gate under the locks.
+        Without a ``consent``, the stop is part of the planned outage, which begins right after ``check_stops``.
         """
         running = [each for each in nodes if self._runs.get(each.name) is not False]
 
@@ -355,8 +355,8 @@ class Site:
         """Read an account's JWT file on each node, because a stopped node can have the newest."""
         return [await each.shell.read(f"{each.before.accounts}/{account}.jwt") or b"" for each in self.nodes]
 
-    async def enter_accounts(self) -> None:
-        """Test the login to every account before anything stops. Raises ``JoinFailed`` if a server refuses it."""
+    async def enter_accounts(self, then: Callable[[], Awaitable[None]]) -> None:
+        """Test the login to every account before anything stops, and ``then`` run a last test. A failure leaves no key."""
         async with self.system() as system:
             servers = len(self.record.members) or 1
             state = await self.state(system)
@@ -368,6 +368,7 @@ class Site:
 
             try:
                 await self.in_accounts(system, with_own_data(self.record.streams), work, servers)
+                await then()
             except BaseException:
                 await self.remove_keys(system, servers)
                 raise

@@ -31,6 +31,7 @@ from symphony_doctor.join.state import (
     restore_missing,
     write_state,
 )
+from symphony_doctor.join.stops import consent_of_join
 
 _STOP_ATTEMPTS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""
@@ -232,7 +233,7 @@ class Join:
                 text = (await node.shell.read(path) or b"").decode()
                 if (cleaned := without_tag(text, path)) != text:
                     await node.shell.write(path, cleaned.encode(), site.kept(path))
-                    await site.stop((node,))
+                    await site.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
                     await site.start((node,))
                     await site.members(system)
             await site.bring_back(system, len(site.nodes))

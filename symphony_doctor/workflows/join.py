@@ -129,8 +129,6 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
         now = await plan_join(request.shells, request.addresses, frame, request.replaced)
         if difference := plan.difference(now):
             raise Outdated(difference)
-        if stops:
-            await check_stops(plan.nodes, frame, grows=plan.grows)
         record.streams, record.server_version = now.streams, now.state.version if now.state else ""
         record.refilled = tuple(each.key for each in now.streams if each.refills)
 
@@ -150,7 +148,8 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
         raise Declined("Nothing was changed")
     _confirm_losses(plan.losses, site)
     async with site.change(APPLY, plan_again), site.all_directories():
-        await site.enter_accounts()
+        # the logins can take minutes, so the gate comes after them
+        await site.enter_accounts(lambda: check_stops(plan.nodes, frame, grows=plan.grows))
         site.complete(Phase.RECORDED)
         return await _carry_out(site)
 
