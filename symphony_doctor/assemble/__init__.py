@@ -93,7 +93,7 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
     foreign = foreign_answers(files, answers)
     answers = [each for each in answers if each.server_id not in foreign]
     foreign_names = {each.server_name for each in foreign.values()}
-    files = [each for each in files if not (each.is_presumed and _server_name(each) in foreign_names)]
+    files = [each for each in files if not (each.is_presumed and (each.server_name or "") in foreign_names)]
     unreachable = unreachable_servers(files, answers)
 
     def members_of(read: list[NodeFiles]) -> tuple[list[NodeDraft], RouteMap, tuple[str, ...]]:
@@ -118,14 +118,14 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
     balancers = list(dict.fromkeys(each.balancer for each in every if isinstance(each, LoadBalancerFile)))
     given_claims = {each.claims for each in every if isinstance(each, GivenCredentials)}
     claims = sorted(given_claims, key=lambda each: (each.where, each.value.digest))
-    info = _best([each.info for each in every if isinstance(each, ServiceAnswer)]) or scope.no_service
     return replace(
         build_cluster(nodes, observed_at),
         load_balancers=_load_balancers(balancers, nodes),
-        cluster_info=info,
+        cluster_info=_best([each.info for each in every if isinstance(each, ServiceAnswer)])
+        or scope.why(Reason.NOT_GIVEN, "credentials of an account with access to it (a second --creds)"),
         client_paths=client_paths((each for each in every if isinstance(each, WalkedPaths)), scope),
         extensions=_best([each.extensions for each in every if isinstance(each, ExtensionAnswers)])
-        or scope.no_extensions,
+        or scope.why(Reason.NOT_GIVEN, "extensions in the inventory, with credentials of their account"),
         backups=_best([each.backups for each in every if isinstance(each, BackupDirectory)]) or NO_BACKUPS,
         credentials=_credentials(claims),
         foreign_servers=foreign_servers(joined, foreign),
@@ -133,11 +133,6 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         access=_access((each for each in every if isinstance(each, UsedAccess)), nodes),
         listings=listings,
     )
-
-
-def _server_name(files: NodeFiles) -> str:
-    name = files.nats_config.value.server_name if isinstance(files.nats_config, Seen) else None
-    return name.value if name is not None else ""
 
 
 def _listings(found: Iterable[StreamListing]) -> tuple[StreamListing, ...]:

@@ -16,7 +16,8 @@ from msgspec import Struct
 from symphony_doctor.assemble.aliases import Listener, further_names, own_names
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.evidence import Evidence, Seen
-from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
+from symphony_doctor.model.names import format_address
 
 if TYPE_CHECKING:
     from symphony_doctor.assemble.node_draft import NodeDraft
@@ -84,11 +85,7 @@ def _listed(member: NodeDraft) -> tuple[Listed, ...] | None:
         return tuple(Listed(route.address, route.where) for route in cluster.routes) if cluster else ()
     if isinstance(server, Seen):
         found = (route_address(url) for url in server.value.cluster_routes)
-        return tuple(
-            Listed(f"[{each[0]}]:{each[1]}" if ":" in each[0] else f"{each[0]}:{each[1]}", "VARZ")
-            for each in found
-            if each is not None
-        )
+        return tuple(Listed(format_address(*each), "VARZ") for each in found if each is not None)
     return None
 
 
@@ -103,7 +100,7 @@ def _listener(member: NodeDraft, greeting: set[str]) -> Listener | None:
         return Listener(member.node.name, names, listen.host, listen.port, advertise, answers)
     if isinstance(server, Seen) and server.value.cluster_port:
         host = server.value.cluster_host
-        specific = None if host in {"", "0.0.0.0", "::"} else host  # noqa: S104 - compared, not bound
+        specific = None if host in ALL_INTERFACES else host
         return Listener(member.node.name, names, specific, server.value.cluster_port, None, answers)
     return None
 

@@ -43,16 +43,9 @@ def further_names(
     unknown = [address for address in addresses if address not in targets]
     found = _copied(unknown, targets, own, listeners, probes)
     for address in unknown:
-        if address not in found:
-            names = tuple(
-                sorted(
-                    listener.node
-                    for listener in listeners
-                    if _may_be(address, listener, probes) and _is_lacked(address, listener.node, targets, own)
-                )
-            )
-            if names:
-                found[address] = names
+        possible = (each.node for each in listeners if _may_be(address, each, probes))
+        if names := tuple(sorted(node for node in possible if _is_lacked(address, node, targets, own))):
+            found.setdefault(address, names)
     return found
 
 

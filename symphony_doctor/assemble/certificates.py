@@ -8,20 +8,16 @@ TLS, or not to exist, is left out.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from symphony_doctor.assemble.missing_reasons import as_unknown
 from symphony_doctor.model.certificate import Certificate, Port, PortCertificate
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.server import RouteGreeting
-
-
-def evidence_of(node: Node) -> tuple[PortCertificate, ...]:
-    """Return what was found so far of a node in the making."""
-    return node.certificates.value if isinstance(node.certificates, Seen) else ()
 
 
 def route_tls(node: Node, route_probes: Iterable[Evidence[RouteGreeting]]) -> Evidence[bool]:
@@ -44,21 +40,20 @@ def route_tls(node: Node, route_probes: Iterable[Evidence[RouteGreeting]]) -> Ev
         if block.has_tls or config.value.has_client_tls:
             return Seen(value=True, where=block.where)
         return config.value.lacking("cluster.tls", "tls") or Seen(value=False, where=block.where)
-    if config.is_absence:
-        return replace(config, state=State.UNREADABLE)
     tried = node.server.state is not State.NOT_ASKED and config.state is State.NOT_ASKED
-    return node.server if tried else config
+    return node.server if tried else as_unknown(config)
 
 
 def certificates(
     node: Node, tls_of_routes: Evidence[bool], shown: Iterable[tuple[str, Evidence[Certificate]]]
 ) -> Evidence[tuple[PortCertificate, ...]]:
     """Return the certificates of all ports of a node; ``shown`` are those at its route addresses."""
-    entries = [*evidence_of(node), *(PortCertificate(Port.ROUTE, where, found) for where, found in shown)]
+    entries = [*items_of(node.certificates), *(PortCertificate(Port.ROUTE, where, found) for where, found in shown)]
+    greeting = node.greeting
     known = {
-        Port.CLIENT: _client(node),
+        Port.CLIENT: greeting.value.tls_required if isinstance(greeting, Seen) else _has_tls(node, Port.CLIENT),
         Port.ROUTE: tls_of_routes.value if isinstance(tls_of_routes, Seen) else _unless_absent(tls_of_routes),
-        Port.WEBSOCKET: _websocket(node),
+        Port.WEBSOCKET: _has_tls(node, Port.WEBSOCKET),
         Port.UI: None,
     }
     if not entries and all(tls is None for tls in known.values()):
@@ -83,41 +78,25 @@ def _of_port(node: Node, port: Port, entries: list[PortCertificate], *, tls: boo
     if listener is not None and listener.not_after is not None:
         reported = Certificate(subject="", issuer="", names=None, not_before=None, not_after=listener.not_after)
         return [PortCertificate(port, "VARZ", Seen(reported, "VARZ"))]
-    missing = [each for each in entries if isinstance(each.certificate, Missing)]
-    if tls is False or any(each.certificate.is_absence for each in missing if isinstance(each.certificate, Missing)):
+    missing = [(each, each.certificate) for each in entries if isinstance(each.certificate, Missing)]
+    if tls is False or any(why.is_absence for _, why in missing):
         return []
-    tried = [
-        each
-        for each in missing
-        if isinstance(each.certificate, Missing) and each.certificate.state is not State.NOT_ASKED
-    ]
-    if missing:
-        return (tried or missing)[:1]
+    tried = [each for each, why in missing if why.state is not State.NOT_ASKED]
+    if entries:
+        return (tried or entries)[:1]
     return [PortCertificate(port, "", Missing.of(Reason.UNKNOWN, detail=f"the certificate of the {port} port"))]
 
 
-def _client(node: Node) -> bool | None:
-    if isinstance(node.greeting, Seen):
-        return node.greeting.value.tls_required
+def _has_tls(node: Node, port: Port) -> bool | None:
+    """Return whether the client or the WebSocket port has TLS; ``None`` where that is unknown."""
     if isinstance(node.server, Seen):
-        listener = node.server.value.listener(Port.CLIENT)
+        listener = node.server.value.listener(port)
         return listener is not None and listener.tls
-    return _configured(node, "tls", has_tls=lambda config: config.has_client_tls)
-
-
-def _websocket(node: Node) -> bool | None:
-    if isinstance(node.server, Seen):
-        listener = node.server.value.listener(Port.WEBSOCKET)
-        return listener is not None and listener.tls
-    return _configured(node, "websocket.tls", has_tls=lambda config: config.has_websocket_tls)
-
-
-def _configured(node: Node, key: str, *, has_tls: Callable[[NatsConfig], bool]) -> bool | None:
-    """Return whether nats.config has a TLS block; ``None`` where that is unknown."""
     if isinstance(node.nats_config, Missing):
         return None
     config = node.nats_config.value
-    return has_tls(config) or (False if config.lacking(key) is None else None)
+    key, tls = ("tls", config.has_client_tls) if port is Port.CLIENT else ("websocket.tls", config.has_websocket_tls)
+    return tls or (False if config.lacking(key) is None else None)
 
 
 def _unless_absent(missing: Missing) -> bool | None:
@@ -127,6 +106,4 @@ def _unless_absent(missing: Missing) -> bool | None:
 def _nothing(node: Node) -> Missing:
     reasons = [each for each in (node.greeting, node.nats_config, node.server) if isinstance(each, Missing)]
     tried = [each for each in reasons if each.state is not State.NOT_ASKED]
-    first = (tried or reasons)[0]
-    # that nats.config is not there tells nothing of what its server shows
-    return replace(first, state=State.UNREADABLE) if first.is_absence else first
+    return as_unknown((tried or reasons)[0])

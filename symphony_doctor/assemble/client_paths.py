@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from symphony_doctor.model.client_path import ClientPath
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
+from symphony_doctor.model.evidence import Evidence, Reason, Seen
 
 if TYPE_CHECKING:
     from symphony_doctor.assemble.scope import Scope
@@ -17,7 +17,7 @@ def client_paths(walked: Iterable[WalkedPaths], scope: Scope) -> Evidence[tuple[
     """Return each path once. Of several machines, one that could connect counts, and then one that saw a failure."""
     every = [each.paths for each in walked]
     if not any(isinstance(each, Seen) for each in every):
-        return min(every, key=repr, default=NOT_ASKED if scope.network else Missing.of(Reason.OFFLINE))
+        return min(every, key=repr, default=scope.why(Reason.NOT_REQUESTED))
     paths = (path for each in every if isinstance(each, Seen) for path in each.value)
     best: dict[tuple[str, ...], ClientPath] = {}
     for path in sorted(paths, key=lambda each: (each.is_unreachable, each.failure is None, repr(each))):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import groupby, repeat
 from operator import attrgetter, itemgetter
@@ -13,9 +13,8 @@ from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster, HeldStream, Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import Stream, StreamDirectory, reported_accounts
+from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-
-T = TypeVar("T")
 
 
 def build_cluster(nodes: Iterable[Node], observed_at: float) -> Cluster:
@@ -43,8 +42,7 @@ def _name(nodes: tuple[Node, ...]) -> str:
 def _accounts(nodes: tuple[Node, ...]) -> tuple[Account, ...]:
     newest: dict[str, Account] = {}
     for node in nodes:
-        claims = node.account_claims
-        for account in claims.value if isinstance(claims, Seen) else ():
+        for account in items_of(node.account_claims):
             # a file can hold another account's JWT: it tells nothing of the account it is named for
             if account.token.subject != account.key:
                 continue
@@ -63,32 +61,19 @@ _Found: TypeAlias = tuple[_Key, tuple[str, ...], HeldStream | StreamDirectory]
 F = TypeVar("F", HeldStream, StreamDirectory)
 
 
-def _alike(evidence: Iterable[tuple[str, Evidence[tuple[T, ...]]]]) -> Iterable[tuple[tuple[str, ...], tuple[T, ...]]]:
-    """Return each value once, with the names of the nodes that have it: large stores are mostly one value."""
-    found: dict[int, tuple[tuple[str, ...], tuple[T, ...]]] = {}
-    for name, each in evidence:
-        if isinstance(each, Seen):
-            names, value = found.get(id(each.value), ((), each.value))
-            found[id(each.value)] = ((*names, name), value)
-    return found.values()
-
-
-def _in_order(names: tuple[str, ...], there: Iterable[F], key: Callable[[F], _Key]) -> Iterator[_Found]:
-    ordered = sorted(there, key=key)
-    return zip(map(key, ordered), repeat(names), ordered)
+def _in_order(evidence: Iterable[tuple[str, Evidence[tuple[F, ...]]]], name: str) -> Iterator[Iterator[_Found]]:
+    """Sort each value once, with the names of the nodes that have it: large stores are mostly one value."""
+    key = attrgetter("account", name)
+    for alike in by_key((id(each.value), (node, each)) for node, each in evidence if isinstance(each, Seen)).values():
+        ordered = sorted(alike[0][1].value, key=key)
+        yield zip(map(key, ordered), repeat(tuple(node for node, _ in alike)), ordered)
 
 
 def _found(nodes: tuple[Node, ...]) -> Iterator[_Found]:
     """Give what nodes have of each stream, by account and name, one after the other: there may be very many."""
     return merge(
-        *(
-            _in_order(names, there, attrgetter("account", "config.name"))
-            for names, there in _alike((node.name, node.streams) for node in nodes)
-        ),
-        *(
-            _in_order(names, there, attrgetter("account", "name"))
-            for names, there in _alike((node.name, node.stream_directories) for node in nodes)
-        ),
+        *_in_order(((node.name, node.streams) for node in nodes), "config.name"),
+        *_in_order(((node.name, node.stream_directories) for node in nodes), "name"),
         key=itemgetter(0),
     )
 
@@ -158,9 +143,7 @@ def _symphony_account(nodes: tuple[Node, ...], streams: tuple[Stream, ...]) -> s
     named: Counter[str] = Counter()
     for node in nodes:
         system = node.system_account.value if isinstance(node.system_account, Seen) else None
-        for entry in node.preload.value if isinstance(node.preload, Seen) else ():
-            if entry.account != system:
-                preloaded[entry.account] += 1
+        preloaded.update(each.account for each in items_of(node.preload) if each.account != system)
         for located in node.symphony_config.value.tokens if isinstance(node.symphony_config, Seen) else ():
             if located.value.kind == "account" and located.value.subject != system:
                 named[located.value.subject] += 1

@@ -29,8 +29,7 @@ def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]
     every, nodes = tuple(answers), tuple(files)
     presumed = {each.directory for each in nodes if each.is_presumed}
     own = [each for each in nodes if not each.is_presumed]
-    configs = (each.nats_config.value for each in own if isinstance(each.nats_config, Seen))
-    named = {config.server_name.value for config in configs if config.server_name is not None}
+    named = {each.server_name for each in own}
     accepting = {each.server_id for each in every if isinstance(each.server, Seen) or isinstance(each.ping, Seen)}
     given = {each.server_id for each in every if each.address and not each.is_found and each.directory not in presumed}
     size, peers = _peers(own, every)

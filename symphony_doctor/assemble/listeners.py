@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
+from symphony_doctor.assemble.missing_reasons import as_unknown
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
@@ -61,7 +60,7 @@ def _hosts(node: Node, routes: RouteMap) -> set[str]:
 def _ui(node: Node) -> Evidence[int]:
     config = node.symphony_config
     if isinstance(config, Missing):
-        return _as_lack(config)
+        return as_unknown(config)
     if config.value.ui_port is not None:
         return Seen(config.value.ui_port, config.where)
     for setting in config.value.settings:
@@ -104,15 +103,5 @@ def _lacking(node: Node) -> Missing:
     """Say why neither the server nor nats.config tells: what was tried and failed before what nobody asked for."""
     files = node.nats_config
     if isinstance(files, Missing) and files.state is not State.NOT_ASKED:
-        return _as_lack(files)
-    return node.server if isinstance(node.server, Missing) else UNKNOWN_PORT
-
-
-def _as_lack(missing: Missing) -> Missing:
-    """A file that is not there tells nothing of the port: that is no knowledge that there is none."""
-    if missing.is_absence:
-        return replace(missing, state=State.UNREADABLE)
-    return missing
-
-
-UNKNOWN_PORT = Missing.of(Reason.UNKNOWN, detail="the port")
+        return as_unknown(files)
+    return node.server if isinstance(node.server, Missing) else Missing.of(Reason.UNKNOWN, detail="the port")

@@ -10,12 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.listeners import LOOPBACK_HOSTS, Listeners
 from symphony_doctor.model.load_balancer import LoadBalancer, Pool, PoolServer, Service
 from symphony_doctor.model.names import is_address
 
@@ -57,14 +56,14 @@ def _service(pool: Pool, view: _View, by_host: set[Service], found: set[Service]
     return likely if view.services(pool) - found else _UNRELATED
 
 
-class _Place(Struct, frozen=True):
-    node: str
-    hosts: frozenset[str]
-    labels: frozenset[str]
-    ports: tuple[tuple[Service, int], ...]
+class _Place:
+    def __init__(self, node: str, heard: Listeners) -> None:
+        self.node, self.hosts, self.labels = node, heard.hosts, heard.labels
+        ports = {Service.UI: heard.ui, Service.WEBSOCKET: heard.websocket, Service.NATS: heard.client}
+        self.ports = {service: port.value for service, port in ports.items() if isinstance(port, Seen)}
 
     def has(self, service: Service, port: int | None) -> bool:
-        return any(of == service and at == port for of, at in self.ports)
+        return (service, port) in self.ports.items()
 
     def owns(self, host: str) -> bool:
         return host in self.hosts or (not is_address(host) and host.partition(".")[0] in self.labels)
@@ -74,7 +73,7 @@ class _View:
     """The nodes by host and port."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
-        self.places = [place for node in nodes if (place := _place_of(node)) is not None]
+        self.places = [_Place(node.name, node.listeners.value) for node in nodes if isinstance(node.listeners, Seen)]
         everywhere = [host for each in self.places for host in each.hosts]
         # loopback is the load balancer's own machine: it is a node's only where all nodes are on one
         self.one_machine = bool(everywhere) and all(host in LOOPBACK_HOSTS for host in everywhere)
@@ -102,16 +101,8 @@ class _View:
         """Return the services that the ports alone allow: any, where there may be servers without a port here."""
         if pool.open_ended and not pool.servers:
             return set(Service)
-        return {
-            service
-            for service in Service
-            if any(
-                place.has(service, server.port)
-                for server in pool.servers
-                if not self.owners(server)
-                for place in self.places
-            )
-        }
+        ports = {server.port for server in pool.servers if not self.owners(server)}
+        return {service for place in self.places for service, port in place.ports.items() if port in ports}
 
     def service_by_port(self, pool: Pool) -> Evidence[Service]:
         """Return the service where the ports alone make the pool one of the cluster."""
@@ -122,7 +113,7 @@ class _View:
                 if not self.owners(server)
             }
             single = {names[0] for names in addresses.values() if len(names) == 1}
-            offering = [place for place in self.places if any(of == service for of, _ in place.ports)]
+            offering = [place for place in self.places if service in place.ports]
             of_nats = service is not Service.UI and len(addresses) >= _ENOUGH
             as_many = bool(addresses) and all(addresses.values()) and (of_nats or len(addresses) == len(offering))
             if len(single) >= _ENOUGH or as_many:
@@ -152,16 +143,3 @@ class _View:
             )
             for server in pool.servers
         )
-
-
-def _place_of(node: Node) -> _Place | None:
-    if not isinstance(node.listeners, Seen):
-        return None
-    heard = node.listeners.value
-    ports = ((Service.UI, heard.ui), (Service.WEBSOCKET, heard.websocket), (Service.NATS, heard.client))
-    return _Place(
-        node.name,
-        frozenset(heard.hosts),
-        frozenset(heard.labels),
-        tuple((service, port.value) for service, port in ports if isinstance(port, Seen)),
-    )

@@ -64,18 +64,16 @@ def _placed(nodes: tuple[Node, ...], given: GivenLog) -> dict[str, Evidence[tupl
             raise UsageError(f"--log: {given.logs.why}. Use --log NAME=FILE, where NAME is one of {names}")
         return {node.name: replace(given.logs, where=f"--log {given.path}")}
     logs = given.logs.value
-    if given.given_name is not None and node is not None:
-        return {node.name: Seen((_one_of(logs, node, given.path),), given.path, read_at=given.logs.read_at)}
-    placed: dict[str, Evidence[tuple[Log, ...]]] = {}
-    for log in logs:
+    placed: dict[str, Log] = {}
+    for log in logs if given.given_name is None else ():
         owners = [each for each in nodes if _names(each) & _named_in(log)]
-        if len(owners) == 1 and owners[0].name not in placed:
-            placed[owners[0].name] = Seen((log,), given.path, read_at=given.logs.read_at)
-    if not placed and node is not None:
-        return {node.name: Seen((_one_of(logs, node, given.path),), given.path, read_at=given.logs.read_at)}
+        if len(owners) == 1:
+            placed.setdefault(owners[0].name, log)
     if not placed:
-        raise UsageError(f"--log: {_why_unplaced(nodes, given.path, logs)}")
-    return placed
+        if node is None:
+            raise UsageError(f"--log: {_why_unplaced(nodes, given.path, logs)}")
+        placed[node.name] = _one_of(logs, node, given.path)
+    return {name: Seen((log,), given.path, read_at=given.logs.read_at) for name, log in placed.items()}
 
 
 def _why_unplaced(nodes: tuple[Node, ...], path: str, logs: tuple[Log, ...]) -> str:
@@ -110,8 +108,7 @@ def _one_of(logs: tuple[Log, ...], node: Node, path: str) -> Log:
 
 
 def _names(node: Node) -> set[str]:
-    server = {node.server_name.value} if isinstance(node.server_name, Seen) else set()
-    return {node.name, *server}
+    return {node.name, node.peer_name}
 
 
 def _named_in(log: Log) -> set[str]:

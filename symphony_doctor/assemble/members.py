@@ -24,12 +24,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from symphony_doctor.assemble.addresses import RouteMap, split
-from symphony_doctor.assemble.certificates import evidence_of
 from symphony_doctor.assemble.foreign import stored_peers
 from symphony_doctor.assemble.node_draft import NodeDraft, drafts_from_files, empty_draft
 from symphony_doctor.assemble.scope import Scope
@@ -37,10 +35,9 @@ from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
+from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.model.raft import name_of_peer, peer_id
-
-if TYPE_CHECKING:
-    from symphony_doctor.sources.observation import NodeFiles, ServerAnswers, UiAnswers
+from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers, UiAnswers
 
 
 def find_members(
@@ -140,10 +137,9 @@ def with_expected(
 def _is_complete(members: Iterable[NodeDraft]) -> bool:
     """Tell whether the servers that answer are all the peers that the meta leader counts."""
     answering = {member.server_name for member in members if isinstance(member.node.jetstream, Seen)}
-    views = (member.node.jetstream.value.meta for member in members if isinstance(member.node.jetstream, Seen))
+    views = filter(None, (meta_view(member.node) for member in members))
     return any(
-        view is not None
-        and view.leader in answering
+        view.leader in answering
         and view.size == len(answering)
         and all(replica.has_name and replica.name in answering for replica in view.replicas)
         for view in views
@@ -378,16 +374,13 @@ def _with(node: Node, answered: ServerAnswers) -> Node:
     """Take over what was answered, and keep what another address of the same server already gave."""
     changes = {
         name: getattr(answered, name)
-        for name in (
-            "greeting", "server", "routes", "jetstream", "meta_group", "health", "lost_clients",
-            "resolver_accounts", "ping",
-        )
+        for name in ("greeting", *SYSTEM_ANSWERS, "ping")
         if getattr(answered, name) != NOT_ASKED and not isinstance(getattr(node, name), Seen)
-    }  # fmt: skip
+    }
     if isinstance(answered.routes, Seen) and (isinstance(node.routes, Missing) or node.routes.is_inferred):
         # responses to a ping show only that a route exists
         changes["routes"] = replace(answered.routes, is_inferred=isinstance(answered.ping, Seen))
-    changes["certificates"] = Seen((*evidence_of(node), *answered.certificates), "")
+    changes["certificates"] = Seen((*items_of(node.certificates), *answered.certificates), "")
     known_from = node.known_from
     if answered.server_name is not None and "nats" not in known_from:
         known_from = (*known_from, "nats")
@@ -407,8 +400,7 @@ def _from_routes(members: list[NodeDraft], unreachable: frozenset[str], foreign:
     if len(lost) <= len(unread):
         names |= lost
     for member in list(members):
-        routes = member.node.routes
-        for route in routes.value if isinstance(routes, Seen) else ():
+        for route in items_of(member.node.routes):
             if route.remote_name and route.remote_name not in names and route.remote_id not in ids:
                 names.add(route.remote_name)
                 members.append(_expected(route.remote_name, ("nats",), scope))

@@ -13,10 +13,12 @@ def missing_from_config(node: Node, key: str) -> Missing:
     config = node.nats_config
     if isinstance(config, Seen):
         return config.value.lacking(key) or Missing.of(Reason.LACKS, config.where, key, "nats.config")
-    if config.is_absence:
-        # a file that is not there tells nothing of what the node would be configured with
-        return replace(config, state=State.UNREADABLE)
-    return config
+    return as_unknown(config)
+
+
+def as_unknown(missing: Missing) -> Missing:
+    """Turn an absence into a lack: a file that is not there tells nothing of what the node would be configured with."""
+    return replace(missing, state=State.UNREADABLE) if missing.is_absence else missing
 
 
 def better_reason(live: Evidence[object], files: Missing) -> Missing:

@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import PurePath
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.assemble.certificates import evidence_of
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
-from symphony_doctor.sources.observation import PortProbe
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, PortProbe
 
-if TYPE_CHECKING:
-    from symphony_doctor.sources.observation import NodeFiles
+_OF_FILES = ("symphony_config", "nats_config", "account_files", "stream_directories", "store", "stored_copies")
+_OF_HOST = (*_OF_FILES, "disk_waits", "cpu_throttling", "memory_use", "pod", "instance")
+"""The evidence that a node takes over from its ``NodeFiles``, and that it lacks without a directory."""
 
 
 class NodeDraft(Struct, frozen=True):
@@ -37,9 +37,10 @@ def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraf
     Only nodes that share a host, and copies, are named by their directories.
     """
     files = list(given)
-    names = {each.directory: _configured_name(each) for each in files}
+    names = {each.directory: logged_name(each) or each.server_name for each in files}
     count = Counter(name for name in names.values() if name)
     hosts = Counter(each.host for each in files)
+    no_ui = scope.why(Reason.UNKNOWN, "the host of its UI port")
     members: list[NodeDraft] = []
     used: set[str] = set()
     for each in files:
@@ -50,7 +51,7 @@ def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraf
         if name in used:
             name = each.directory
         used.add(name)
-        node = with_files(replace(empty_draft(name, (), scope), ui=scope.no_ui_address), each)
+        node = with_files(replace(empty_draft(name, (), scope), ui=no_ui), each)
         members.append(NodeDraft(node, configured, directory=each.directory, is_named_by_host=bool(host and not own)))
     return members
 
@@ -61,54 +62,21 @@ def with_files(node: Node, files: NodeFiles) -> Node:
         node,
         known_from=("files", *node.known_from),
         directory=files.directory,
-        symphony_config=files.symphony_config,
-        nats_config=files.nats_config,
-        account_files=files.account_files,
-        stream_directories=files.stream_directories,
         log=files.log,
-        certificates=Seen((*evidence_of(node), *files.certificates), files.directory),
-        store=files.store,
-        stored_copies=files.stored_copies,
-        disk_waits=files.disk_waits,
-        cpu_throttling=files.cpu_throttling,
-        memory_use=files.memory_use,
-        pod=files.pod,
-        instance=files.instance,
+        certificates=Seen((*items_of(node.certificates), *files.certificates), files.directory),
+        **{kind: getattr(files, kind) for kind in _OF_HOST},
     )
-
-
-def _configured_name(files: NodeFiles) -> str | None:
-    if isinstance(files.nats_config, Seen) and files.nats_config.value.server_name:
-        return files.nats_config.value.server_name.value
-    return logged_name(files)
 
 
 def empty_draft(name: str, known_from: tuple[str, ...], scope: Scope) -> Node:
     """Return a node of which nothing is known but that it is there."""
-    return Node(
-        name=name,
-        known_from=known_from,
-        symphony_config=scope.no_files,
-        nats_config=scope.no_files,
-        account_files=scope.no_files,
-        stream_directories=scope.no_files,
-        pod=scope.no_files,
-        instance=scope.no_files,
-        disk_waits=scope.no_files,
-        cpu_throttling=scope.no_files,
-        memory_use=scope.no_files,
-        store=scope.no_files,
-        stored_copies=scope.no_files,
-        ui=scope.no_ui,
+    return replace(
+        Node(name, known_from),
+        ui=scope.why(Reason.NO_DIRECTORY),
         greeting=scope.no_greeting,
-        server=scope.no_answers,
-        routes=scope.no_answers,
-        jetstream=scope.no_answers,
-        meta_group=scope.no_answers,
-        health=scope.no_answers,
-        lost_clients=scope.no_answers,
-        resolver_accounts=scope.no_answers,
-        log=scope.no_log,
+        log=Missing.of(Reason.NOT_GIVEN, detail="log (--ssh, --node, --log)"),
+        **dict.fromkeys(_OF_HOST, Missing.of(Reason.NO_DIRECTORY)),
+        **dict.fromkeys(SYSTEM_ANSWERS, scope.no_answers),
     )
 
 
@@ -125,7 +93,7 @@ def with_probes(members: Iterable[NodeDraft], probes: Iterable[PortProbe]) -> li
     every = list(probes)
     completed = []
     for member in members:
-        found = (*evidence_of(member.node), *(each.found for each in every if _is_of(each, member)))
+        found = (*items_of(member.node.certificates), *(each.found for each in every if _is_of(each, member)))
         completed.append(replace(member, node=replace(member.node, certificates=Seen(found, ""))))
     return completed
 

@@ -11,12 +11,13 @@ from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import RouteGreeting, Running
+from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from symphony_doctor.assemble.scope import Scope
-    from symphony_doctor.sources.observation import NodeFiles, ServerAnswers
+
 
 _LOOPBACK: Final = re.compile(r"localhost:|127\.|\[::1\]")
 
@@ -24,10 +25,9 @@ _LOOPBACK: Final = re.compile(r"localhost:|127\.|\[::1\]")
 def without_server_answers(node: Node, running: Running) -> Node:
     """Give the same short reason to all that a node which is down could not be asked."""
     down = Missing.of(Reason.SERVER_DOWN, running.how)
-    kinds = ("server", "routes", "jetstream", "meta_group", "health", "lost_clients", "resolver_accounts")
     changes: dict[str, Evidence[object]] = {
         kind: down
-        for kind in kinds
+        for kind in SYSTEM_ANSWERS
         if isinstance(found := getattr(node, kind), Missing) and found.state is not State.NOT_ASKED
     }
     return replace(node, **changes)

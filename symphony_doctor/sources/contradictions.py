@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
 _GONE: Final = frozenset(
@@ -136,10 +137,8 @@ def _leaders(answers: Iterable[ServerAnswers]) -> dict[_Subject, _Value]:
     disputed = {
         subject for subject, _, leader in _named(every) if not leader or first.setdefault(subject, leader) != leader
     }
-    said: dict[_Subject, set[tuple[str, str]]] = {}
-    for subject, name, leader in _named(every) if disputed else ():
-        if subject in disputed:
-            said.setdefault(subject, set()).add((name, leader))
+    named = _named(every) if disputed else ()
+    said = by_key((subject, (name, leader)) for subject, name, leader in named if subject in disputed)
     return {subject: frozenset(pairs) for subject, pairs in said.items()}
 
 
@@ -193,11 +192,7 @@ def _half_up(
     answers: Iterable[ServerAnswers], files: Iterable[NodeFiles], probes: Iterable[RouteProbe]
 ) -> dict[str, frozenset[str]]:
     """Return the servers whose route port greets while their client port refuses: no server runs like that for long."""
-    names = {
-        each.directory: each.nats_config.value.server_name.value
-        for each in files
-        if isinstance(each.nats_config, Seen) and each.nats_config.value.server_name is not None
-    }
+    names = {each.directory: each.server_name for each in files}
     refused = {
         names[each.directory]
         for each in answers

@@ -40,6 +40,9 @@ from symphony_doctor.safety.next_start import configured_system_account
 
 REJECTED: Final = frozenset({Reason.CREDENTIALS_REFUSED, Reason.IDENTITY_REFUSED})
 
+SYSTEM_ANSWERS: Final = ("server", "routes", "jetstream", "meta_group", "health", "lost_clients", "resolver_accounts")
+"""The fields of ``ServerAnswers`` and of ``Node`` that the system account is asked for."""
+
 Record: TypeAlias = Callable[[str, str, bytes], None]
 """Is given each answer as it came: the server's id, the endpoint, the bytes."""
 
@@ -92,6 +95,12 @@ class NodeFiles(Struct, frozen=True):
     log_base: str = ""
     is_presumed: bool = False
     stored_copies: Evidence[StoredCopies] = NOT_ASKED
+
+    @property
+    def server_name(self) -> str | None:
+        """The name of the server in nats.config."""
+        name = self.nats_config.value.server_name if isinstance(self.nats_config, Seen) else None
+        return name.value if name is not None else None
 
     @property
     def system_account(self) -> str | None:
