@@ -112,16 +112,11 @@ class _Candidates:
         """Yield the findings of that code which share with ``item`` what they must."""
         if because.code not in self._by_code:
             return
-        table = self._tables.get(because)
-        if table is None:
-            table = self._tables[because] = {}
-            for each in self._by_code[because.code]:
-                if not _fits(each, because):
-                    continue
-                for key in _keys(each, because.same):
-                    table.setdefault(key, []).append(each)
+        if because not in self._tables:
+            fitting = (each for each in self._by_code[because.code] if _fits(each, because))
+            self._tables[because] = by_key((key, each) for each in fitting for key in _keys(each, because.same))
         for key in _keys(item, because.same):
-            yield from table.get(key, ())
+            yield from self._tables[because].get(key, ())
 
 
 def _fits(item: ReportedFinding, because: Because) -> bool:
@@ -174,12 +169,9 @@ def _root_first(found: list[ReportedFinding], protecting: Collection[str]) -> tu
 
     children = by_key((item.cause, item) for item in found)
     ordered: list[ReportedFinding] = []
-    pending = [sorted(children.get(None, ()), key=rank, reverse=True)]
+    pending = sorted(children.get(None, ()), key=rank, reverse=True)
     while pending:
-        if not pending[-1]:
-            pending.pop()
-            continue
-        item = pending[-1].pop()
+        item = pending.pop()
         ordered.append(item)
-        pending.append(sorted(children.get(item.id, ()), key=rank, reverse=True))
+        pending += sorted(children.get(item.id, ()), key=rank, reverse=True)
     return tuple(ordered)

@@ -132,26 +132,18 @@ def _checks_of(module: ModuleType) -> Iterator[Check]:
 def _modules(provider: Provider, deadline: float) -> Iterator[ModuleType | LoadFailure]:
     if provider.directory is not None:
         _install_package(provider.module, provider.directory)
-    (root,) = _imported(provider, [provider.module], deadline)
-    yield root
-    if isinstance(root, LoadFailure) or not hasattr(root, "__path__"):
-        return
-    yield from _children(provider, root, deadline)
-
-
-def _children(provider: Provider, package: ModuleType, deadline: float) -> Iterator[ModuleType | LoadFailure]:
-    names = sorted(info.name for info in pkgutil.iter_modules(package.__path__) if not info.name.startswith("_"))
-    for child in _imported(provider, [f"{package.__name__}.{name}" for name in names], deadline):
-        yield child
-        # the folders of other providers can hold their tests
-        if provider.module == GROUP and not isinstance(child, LoadFailure) and hasattr(child, "__path__"):
-            yield from _children(provider, child, deadline)
+    return _imported(provider, [provider.module], deadline)
 
 
 def _imported(provider: Provider, names: list[str], deadline: float) -> Iterator[ModuleType | LoadFailure]:
     modules = attempt_each((partial(importlib.import_module, name) for name in names), deadline)
-    for name, module in zip(names, modules, strict=True):
-        yield _usable(provider, name, module)
+    for name, imported in zip(names, modules, strict=True):
+        module = _usable(provider, name, imported)
+        yield module
+        # the folders of other providers can hold their tests
+        if provider.module in {name, GROUP} and not isinstance(module, LoadFailure) and hasattr(module, "__path__"):
+            inner = sorted(info.name for info in pkgutil.iter_modules(module.__path__) if not info.name.startswith("_"))
+            yield from _imported(provider, [f"{module.__name__}.{each}" for each in inner], deadline)
 
 
 def _usable(provider: Provider, name: str, imported: ModuleType | Failure) -> ModuleType | LoadFailure:

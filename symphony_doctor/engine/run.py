@@ -72,39 +72,29 @@ def run(
     run all the same. ``parameters`` are thresholds by check code.
     """
     selected_checks = tuple(checks)
-    thresholds = {check.code: dict((parameters or {}).get(check.code, {})) for check in selected_checks}
+    runs = (partial(_run_one, check, cluster, (parameters or {}).get(check.code, {})) for check in selected_checks)
     outcomes = []
-    for check, said in zip(
-        selected_checks,
-        attempt_each(
-            (partial(_run_one, check, cluster, thresholds[check.code]) for check in selected_checks), deadline
-        ),
-        strict=True,
-    ):
+    for check, said in zip(selected_checks, attempt_each(runs, deadline), strict=True):
         result = _Said((), (), said.text, said.seconds) if isinstance(said, Failure) else said
         outcomes.append(Outcome(check, _result(check, result, cluster), result.findings))
     return tuple(outcomes)
 
 
 def _result(check: Check, said: _Said, cluster: Cluster) -> CheckResult:
-    unproven = False
     if said.crash:
-        status, reason = Status.CRASHED, said.crash
+        status = Status.CRASHED
     elif said.findings:
-        status, reason = Status.FAILED, _reason(said.gaps)
-    elif said.gaps:
-        status, reason = Status.SKIPPED, _reason(said.gaps)
-        unproven = any(gap.missing.state in _UNPROVEN for gap in said.gaps)
+        status = Status.FAILED
     else:
-        status, reason = Status.PASSED, ""
+        status = Status.SKIPPED if said.gaps else Status.PASSED
     return CheckResult(
         code=check.code,
         name=check.name,
         status=status,
-        reason=reason,
+        reason=said.crash or _reason(said.gaps),
         duration_ms=round(said.seconds * 1000, 3),
         origin=check.origin,
-        unproven=unproven,
+        unproven=status is Status.SKIPPED and any(gap.missing.state in _UNPROVEN for gap in said.gaps),
         severity=check.severity,
         explanation=check.explanation,
         gaps=tuple(said.gaps),
@@ -143,7 +133,7 @@ def _reason(gaps: Iterable[Gap]) -> str:
     return "; ".join(f"{', '.join(nodes)}: {why}" if nodes else why for why, nodes in nodes_by_why.items())
 
 
-def _run_one(check: Check, cluster: Cluster, thresholds: dict[str, float]) -> _Said:
+def _run_one(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> _Said:
     if not cluster.nodes and not (check.needs and CLUSTER_KINDS.issuperset(check.needs)):
         # nothing that could be wrong was seen, and nothing that could be right
         return _Said((), (Gap(None, _NO_NODE),), "", 0.0)

@@ -115,18 +115,14 @@ def _fault(check: Check) -> str | None:
     fault = fault_in_identity(check.code, check.name)
     if fault is not None:
         return fault
+    flags = ("transient", "compares", "repairs_start", "must_last", "is_fallback", "protects_data")
     typed: tuple[tuple[str, Iterable[object], type], ...] = (
         ("severity", (check.severity,), Severity),
         ("needs", check.needs, Kind),
         ("explained_by", check.explained_by, Because),
         ("parameters", check.parameters, Parameter),
-        ("transient", (check.transient,), bool),
-        ("compares", (check.compares,), bool),
-        ("repairs_start", (check.repairs_start,), bool),
-        ("must_last", (check.must_last,), bool),
-        ("is_fallback", (check.is_fallback,), bool),
+        *((flag, (getattr(check, flag),), bool) for flag in flags),
         ("symptom", (check.symptom,), str),
-        ("protects_data", (check.protects_data,), bool),
     )
     for what, values, expected in typed:
         for value in values:

@@ -7,9 +7,7 @@ from enum import StrEnum
 from msgspec import Struct
 
 from symphony_doctor.model.content_policy import ContentPolicy
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason
-
-NOT_PLACED = Missing.of(Reason.NOT_REQUESTED)
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
 
 
 class Layer(StrEnum):
@@ -142,7 +140,7 @@ class Pool(Struct, frozen=True):
     affinity: Evidence[str]
     used_by: tuple[Forwarding, ...]
     open_ended: str = ""
-    service: Evidence[Service] = NOT_PLACED
+    service: Evidence[Service] = NOT_ASKED
 
 
 class Balancing(Struct, frozen=True):

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import UTC
-from functools import partial
 from itertools import chain
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Final
@@ -21,6 +20,7 @@ from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFile
 from symphony_doctor.sources.files.packed import SUFFIXES
 from symphony_doctor.sources.files.reading import read_failure
 from symphony_doctor.sources.logs.parts import LogPart, log_part_of, whole_log
+from symphony_doctor.sources.node.paths import in_copy
 from symphony_doctor.sources.observation import GivenLog
 
 if TYPE_CHECKING:
@@ -39,13 +39,12 @@ _BY_NUMBER: Final = lazy_pattern(r"\.(\d{1,4})")
 def locate(directory: Path, configured: str, files: FileSystem = LOCAL) -> Path | None:
     """Find the log that nats.config names; of a copied directory by the last components of its path."""
     path = PurePath(configured)
-    inside = [directory.joinpath(*path.parts[-count:]) for count in range(min(len(path.parts) - 1, 8), 0, -1)]
     if not path.is_absolute():
         candidates = [directory / path]
     elif files.resolve(Path(path)).is_relative_to(files.resolve(directory)):
         candidates = [Path(path)]
     else:
-        candidates = [*inside, Path(path)]
+        candidates = [*in_copy(directory, path), Path(path)]
     return next((each for each in candidates if files.exists(each) or rotated(each, files)), None)
 
 
@@ -108,9 +107,16 @@ async def collect_own(
     if named is None or not named.value:
         return Missing.of(Reason.NO_LOG, config.where, "nats.config has no logfile: journalctl or docker has the log")
     utc = any(each.key == "logtime_utc" and each.shown == "true" for each in config.value.settings)
+
+    def own() -> Evidence[tuple[Log, ...]]:
+        path = locate(directory, named.value, files)
+        if path is None or files.kind(path) not in {"file", None}:
+            expected = f"in {directory}" if path is None else "a file"
+            return Missing.of(Reason.NO_LOG, named.value, f"the log {named.value} from nats.config is not {expected}")
+        return read((path, *rotated(path, files)), mask, deadline, mixed=False, utc=utc, files=files, since=since)
+
     try:
-        reading = partial(_own, directory, named.value, mask, deadline, files=files, utc=utc, since=since)
-        return await files.settle(reading, deadline)
+        return await files.settle(own, deadline)
     except UnreachedError as error:
         return error.missing
     except TimeoutError:
@@ -125,24 +131,6 @@ async def collect_given(file: LogFile, mask: Mask, deadline: Deadline, *, since:
     except TimeoutError:
         logs = Missing.of(Reason.READ_TIMED_OUT, str(file.path))
     return GivenLog(file.name, str(file.path), logs)
-
-
-def _own(
-    directory: Path,
-    configured: str,
-    mask: Mask,
-    deadline: Deadline,
-    *,
-    files: FileSystem,
-    utc: bool,
-    since: float | None,
-) -> Evidence[tuple[Log, ...]]:
-    path = locate(directory, configured, files)
-    if path is None:
-        return Missing.of(Reason.NO_LOG, configured, f"the log {configured} from nats.config is not in {directory}")
-    if files.kind(path) not in {"file", None}:
-        return Missing.of(Reason.NO_LOG, configured, f"the log {configured} from nats.config is not a file")
-    return read((path, *rotated(path, files)), mask, deadline, mixed=False, utc=utc, files=files, since=since)
 
 
 def read(

@@ -172,7 +172,8 @@ def _unpacked(log: OpenLog, packing: str, left: int, deadline: Deadline) -> tupl
     with log.stream() as file, closing(packed.unpack(file, packing, BLOCK)) as blocks:
         try:
             for block in blocks:
-                _in_time(deadline)
+                if deadline.remaining <= 0:
+                    raise TimeoutError
                 head = head or block[: packed.HEAD]
                 kept.append(block)
                 total += len(block)
@@ -186,8 +187,3 @@ def _unpacked(log: OpenLog, packing: str, left: int, deadline: Deadline) -> tupl
                 raise OSError(errno.EIO, f"it is a damaged {packing} file") from None
             whole = False
     return kept, total - size, whole and size == total, head
-
-
-def _in_time(deadline: Deadline) -> None:
-    if deadline.remaining <= 0:
-        raise TimeoutError

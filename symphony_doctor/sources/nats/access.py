@@ -17,7 +17,7 @@ from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats.account import query_account
-from symphony_doctor.sources.nats.cluster import query_servers
+from symphony_doctor.sources.nats.cluster import Inquiry
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.extensions import ping_extensions
 from symphony_doctor.sources.nats.finder import ServerFinder
@@ -79,7 +79,7 @@ class ServerQuery(Struct, frozen=True):
         left += [users.system] if users.system is not None else []
         while left:
             user = left.pop(0)
-            found = await query_servers(self.finder, user, self.reading, self.seconds, self.tell)
+            found = await Inquiry(self.finder, user, self.reading, self.seconds, self.tell).run()
             servers = [each.server for each in found if isinstance(each, ServerAnswers)]
             used = UsedAccess(Means.SYSTEM_SEED if user.made else Means.SYSTEM_CREDENTIALS, user.label)
             if any(isinstance(each, Seen) for each in servers):

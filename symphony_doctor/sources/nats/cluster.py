@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable
+from contextlib import nullcontext
 from functools import partial
 
 from msgspec import Struct
@@ -32,7 +33,7 @@ from symphony_doctor.sources.nats.resolver import (
 )
 from symphony_doctor.sources.nats.server import ask
 from symphony_doctor.sources.nats.session import Session
-from symphony_doctor.sources.observation import Address, Observation, ResolverPack, ServerAnswers
+from symphony_doctor.sources.observation import SYSTEM_ANSWERS, Address, Observation, ResolverPack, ServerAnswers
 from symphony_doctor.sources.progress import INTERRUPTED
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.task_group import TaskGroup
@@ -51,44 +52,24 @@ AnswersCallback = Callable[[ServerAnswers], None]
 
 
 class _Reached(Struct, frozen=True):
-    """An address: its greeting, the connection or why there is none, and what its server said of itself."""
+    """An address: its greeting, and the connection or why there is none."""
 
     greeted: ServerAnswers
     connection: Connection | Missing
-    answers: ServerAnswers | None = None
 
 
-async def query_servers(
-    finder: ServerFinder,
-    credentials: Credentials,
-    reading: Reading,
-    seconds: float,
-    tell: AnswersCallback,
-) -> list[Observation]:
-    """Ask every server all about itself, each within ``seconds``, and then those found on the way.
+class Inquiry:
+    """Asks every server all about itself, each within ``seconds``, and then those found on the way.
 
+    Servers are asked as they are found; one that is silent holds up nothing but what is asked of itself.
     ``tell`` is given what a server says of itself as soon as it is there.
     """
-    async with TaskGroup() as together, Session() as own:
-        inquiry = _Inquiry(together, reading.session or own, credentials, reading, finder, seconds, tell)
-        return await inquiry.run()
-
-
-class _Inquiry:
-    """Servers are asked as they are found; one that is silent holds up nothing but what is asked of itself."""
 
     def __init__(
-        self,
-        together: TaskGroup,
-        session: Session,
-        credentials: Credentials,
-        reading: Reading,
-        finder: ServerFinder,
-        seconds: float,
-        tell: AnswersCallback,
+        self, finder: ServerFinder, credentials: Credentials, reading: Reading, seconds: float, tell: AnswersCallback
     ) -> None:
-        self._tasks = together
-        self._session = session
+        self._tasks = TaskGroup()
+        self._session = reading.session or Session()
         self._credentials = credentials
         self._reading = reading
         self._finder = finder
@@ -103,6 +84,11 @@ class _Inquiry:
         self._advertised: set[str] = set()
 
     async def run(self) -> list[Observation]:
+        """Return the answers. Only the connections of the reading's session stay open."""
+        async with self._tasks, nullcontext() if self._reading.session else self._session:
+            return await self._ask_all()
+
+    async def _ask_all(self) -> list[Observation]:
         do, seconds = self._reading.control.do, self._seconds
         # with pauses, the time that is left is unknown
         seconds = 0.0 if self._reading.pacer.is_gentle else seconds
@@ -134,7 +120,6 @@ class _Inquiry:
             await do("servers", "taking profiles", 0.0, fetching, lambda _: None)
         is_restricted = bool(self._connections) and not any(each.permits(_LIST) for each in self._connections)
         silent = INTERRUPTED if self._reading.control.is_over else _NOT_ALLOWED if is_restricted else _SILENT
-        reached = [each if each.answers is None else self._completed(each) for each in reached]
         return [pack, *_attributed(reached, self._asked, holders, silent)]
 
     async def _holders(self, known: Collection[str] = ()) -> dict[str, Evidence[frozenset[str]]]:
@@ -188,15 +173,6 @@ class _Inquiry:
             changed = replace(answered.server, value=replace(server, deleted_accounts=tokens))
             self._asked[server_id] = replace(answered, server=changed)
 
-    def _completed(self, reached: _Reached) -> _Reached:
-        """Return it with all that its server was asked since."""
-        connection = reached.connection
-        return (
-            replace(reached, answers=self._asked[connection.server_id])
-            if isinstance(connection, Connection)
-            else reached
-        )
-
     async def _connect_all(self, seconds: float) -> list[_Reached]:
         do = self._reading.control.do
         reaching = [
@@ -241,7 +217,7 @@ class _Inquiry:
             # the server that it was asked by way of lost its route to it
             answers = await ask(connection, server_id, self._reading, deadline, on_answers, greeted.who)
         self._asked[server_id] = answers
-        return _Reached(greeted, connection, answers)
+        return _Reached(greeted, connection)
 
     def _failed(self, greeted: ServerAnswers, why: Missing) -> _Reached:
         self._reading.control.progress.finds(why, why)
@@ -332,23 +308,12 @@ def _attributed(
     for each in reached:
         why = each.connection
         if isinstance(why, Missing):
-            complete.append(
-                replace(
-                    each.greeted,
-                    server=why,
-                    routes=why,
-                    jetstream=why,
-                    meta_group=why,
-                    health=why,
-                    lost_clients=why,
-                    resolver_accounts=why,
-                )
-            )
-        elif each.answers is not None:
+            complete.append(replace(each.greeted, **dict.fromkeys(SYSTEM_ANSWERS, why)))
+        else:
             left.pop(why.server_id, None)
             complete.append(
                 replace(
-                    each.answers,
+                    asked[why.server_id],
                     certificates=each.greeted.certificates,
                     address=each.greeted.address,
                     directory=each.greeted.directory,

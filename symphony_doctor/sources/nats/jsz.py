@@ -25,7 +25,7 @@ from symphony_doctor.model.jetstream import (
     StreamState,
     UpstreamState,
 )
-from symphony_doctor.sources.nats.monitoring import Time, Whole, counted
+from symphony_doctor.sources.nats.monitoring import Failure, Time, Whole, counted
 from symphony_doctor.sources.nats.session import StreamConfigs
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
@@ -55,15 +55,11 @@ class _StreamCluster(msgspec.Struct):
 _NO_CLUSTER = _StreamCluster()
 
 
-class _Failed(msgspec.Struct):
-    description: str = ""
-
-
 class _Upstream(msgspec.Struct):
     name: str = ""
     lag: int = 0
     active: Whole = 0
-    error: _Failed | None = None
+    error: Failure | None = None
 
 
 class _State(msgspec.Struct):

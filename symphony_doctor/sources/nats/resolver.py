@@ -3,7 +3,8 @@
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
-from functools import reduce
+from contextlib import suppress
+from functools import partial, reduce
 from hashlib import sha256
 from operator import xor
 from typing import TypeVar
@@ -160,44 +161,28 @@ async def _ask_all(
     found: dict[str, T] = {}
     alive = answering(asked).difference(known)
     deadline = Deadline.after(seconds)
+    # a server behind a cut route is silent, and is asked by its own connection afterwards
+    wait = max(_SHORTEST_WAIT, seconds * _WAIT_SHARE)
+
+    def enough(awaited: set[str], replies: list[bytes]) -> bool:
+        with suppress(*NOT_JSON):
+            for server_id, response in map(read, replies[-1:]):
+                found.setdefault(server_id, response)
+                awaited.discard(server_id)
+        return not awaited
+
     for connection in connections:
-        if not connection.permits(subject):
-            continue
         answered = asked.get(connection.server_id)
         routes = answered.routes.value if answered and isinstance(answered.routes, Seen) else ()
         wanted = alive & {connection.server_id, *(route.remote_id for route in routes)}
         if not wanted <= found.keys():
-            found = await _broadcast(connection, subject, read, wanted, deadline) | found
+            await connection.gather(subject, partial(enough, {*wanted}), Deadline.after(min(wait, deadline.remaining)))
     return found
 
 
 def answering(asked: Mapping[str, ServerAnswers]) -> frozenset[str]:
     """Return the ids of the servers that answered."""
     return frozenset(key for key, answered in asked.items() if isinstance(answered.server, Seen))
-
-
-async def _broadcast(
-    connection: Connection,
-    subject: str,
-    read: Callable[[bytes], tuple[str, T]],
-    wanted: frozenset[str],
-    deadline: Deadline,
-) -> dict[str, T]:
-    found: dict[str, T] = {}
-
-    def enough(replies: list[bytes]) -> bool:
-        if replies:
-            try:
-                server_id, response = read(replies[-1])
-            except NOT_JSON:
-                return False
-            found[server_id] = response
-        return wanted <= found.keys()
-
-    # a server behind a cut route is silent here, and is asked by its own connection afterwards
-    wait = max(_SHORTEST_WAIT, deadline.seconds * _WAIT_SHARE)
-    await connection.gather(subject, enough, Deadline.after(min(wait, deadline.remaining)))
-    return found
 
 
 async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadline) -> ResolverPack:

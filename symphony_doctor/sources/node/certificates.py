@@ -11,6 +11,7 @@ from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.certificate import Certificate, CertificateFile, ClientTls, Port, PortCertificate, RouteTrust
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
+from symphony_doctor.sources.node.paths import in_copy
 
 _LIMIT = 1024 * 1024
 """Bytes of a certificate file; a chain of ten is below 64 KB."""
@@ -84,8 +85,4 @@ def _locate(written: str, directory: Path, files: FileSystem) -> Path:
     path = PurePath(written)
     if not path.is_absolute():
         return directory / path
-    for count in range(min(len(path.parts) - 1, 8), 0, -1):
-        candidate = directory.joinpath(*path.parts[-count:])
-        if files.kind(candidate) == "file":
-            return candidate
-    return Path(path)
+    return next((each for each in in_copy(directory, path) if files.kind(each) == "file"), Path(path))

@@ -268,14 +268,17 @@ class NodeReader:
             client = locate_client_tls(named, base, self.files)
             self._nats = replace(self._nats, value=replace(self._nats.value, route_trust=trust, client_tls=client))
 
-    def _twice(self, path: Path, parse: Callable[[Path, Evidence[bytes]], Evidence[T]]) -> Evidence[T]:
+    def _twice(self, path: Path, parse: Callable[[Path, bytes], Evidence[T]]) -> Evidence[T]:
         """Read a configuration, and once more where it has changed by the end of it.
 
         Who writes one leaves it empty or short for a moment.
         """
         for _ in range(2):
             data = self.files.read_file(path, CONFIG_LIMIT)
-            found = parse(path, data)
+            try:
+                found = parse(path, data.value) if isinstance(data, Seen) else data
+            except FormatError as error:
+                found = Missing.of(Reason.INVALID, str(path), str(error))
             if isinstance(found, Missing) and (found.is_absence or found.state is State.UNREADABLE):
                 time.sleep(AGAIN)
             if self.files.read_file(path, CONFIG_LIMIT) == data:
@@ -306,13 +309,8 @@ class NodeReader:
             return Seen(Store(path, (), None, unused=self._unused), path) if found.is_absence else found
         return replace(found, value=replace(found.value, unused=self._unused))
 
-    def _symphony_config(self, path: Path, found: Evidence[bytes]) -> Evidence[SymphonyConfig]:
-        if isinstance(found, Missing):
-            return found
-        try:
-            parsed = symphony_config.parse(found.value, str(path), self.fingerprint)
-        except FormatError as error:
-            return Missing.of(Reason.INVALID, str(path), str(error))
+    def _symphony_config(self, path: Path, content: bytes) -> Evidence[SymphonyConfig]:
+        parsed = symphony_config.parse(content, str(path), self.fingerprint)
         references = (*parsed.identities.operators, *parsed.identities.accounts)
         port = next(
             (
@@ -343,22 +341,17 @@ class NodeReader:
             str(path),
         )
 
-    def _nats_config(self, path: Path, found: Evidence[bytes]) -> Evidence[NatsConfig]:
+    def _nats_config(self, path: Path, content: bytes) -> Evidence[NatsConfig]:
         from symphony_doctor.formats.nats import config as nats_config  # noqa: PLC0415 - the grammar is built where there is a file
         from symphony_doctor.formats.nats.settings import nats_settings  # noqa: PLC0415
 
-        if isinstance(found, Missing):
-            return found
-        try:
-            read = partial(nats_config.parse, found.value, str(path), read_include=self._include, keep_unknown=True)
-            tree = read(environment={})
-            digest = nats_config.digest(tree)
-            if nats_config.has_unknown(tree):
-                tree = read(environment=self.find_environment())
-            problems = [each for each in nats_config.problems(tree) if not each.warning]
-            problems += self._start_problems(tree)
-        except FormatError as error:
-            return Missing.of(Reason.INVALID, str(path), str(error))
+        read = partial(nats_config.parse, content, str(path), read_include=self._include, keep_unknown=True)
+        tree = read(environment={})
+        digest = nats_config.digest(tree)
+        if nats_config.has_unknown(tree):
+            tree = read(environment=self.find_environment())
+        problems = [each for each in nats_config.problems(tree) if not each.warning]
+        problems += self._start_problems(tree)
         if not tree.entries and tree.unread is None:
             return Missing.of(Reason.INVALID, str(path), f"{path} contains no settings of nats-server")
         config = nats_settings(

@@ -25,6 +25,11 @@ def has_data(directory: Path, files: FileSystem) -> bool:
     return "directory" in kinds
 
 
+def in_copy(directory: Path, path: PurePath) -> list[Path]:
+    """Return where a copied directory may have an absolute path of another machine, the longest match first."""
+    return [directory.joinpath(*path.parts[-count:]) for count in range(min(len(path.parts) - 1, 8), 0, -1)]
+
+
 class NodePaths:
     """The paths of one node. ``find_location`` returns the storage location, and is called only where it is needed."""
 
@@ -78,11 +83,7 @@ class NodePaths:
 
     def inside(self, path: PurePath) -> Path | None:
         """Return what an absolute path of another machine leads to in a copied directory, by its last components."""
-        for count in range(min(len(path.parts) - 1, 8), 0, -1):
-            candidate = self._directory.joinpath(*path.parts[-count:])
-            if self._files.exists(candidate):
-                return candidate
-        return None
+        return next(filter(self._files.exists, in_copy(self._directory, path)), None)
 
     def _bases(self) -> Iterator[PurePath]:
         """Yield the working directory and the storage location, as the server sees them."""

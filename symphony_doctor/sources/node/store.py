@@ -30,7 +30,7 @@ AGAIN: Final = 0.05
 META_LIMIT: Final = 1024 * 1024
 """Bytes of a meta.inf."""
 
-_LARGEST_BLOCK: Final = 32 * 1024 * 1024
+LARGEST_BLOCK: Final = 32 * 1024 * 1024
 """Bytes of a message block: the server's largest default is 8 MB."""
 
 SAMPLE: Final = 20
@@ -85,7 +85,7 @@ def last_record(folder: str, files: FileSystem) -> Record | None:
     """Return the last message of a stream, ``None`` where it cannot be read."""
     names = files.list_directory(folder, MOST_ENTRIES)
     for name in reversed(block_names(names.value) if isinstance(names, Seen) else ()):
-        block = files.read_file(f"{folder}/{name}", _LARGEST_BLOCK)
+        block = files.read_file(f"{folder}/{name}", LARGEST_BLOCK)
         if isinstance(block, Missing):
             return None
         last = raft_state.last_record(block.value)
@@ -112,7 +112,7 @@ class StoreDirectory(PartialRead):
         """Take the directory; nothing is read yet."""
         super().__init__(files)
         self._began = time.time()
-        self._path = path
+        self.path = path
         self._read_config = read_config
         self._accounts: Evidence[tuple[str, ...]] | None = None
         self._real_path = ""
@@ -127,29 +127,24 @@ class StoreDirectory(PartialRead):
         # by account, the streams behind which one does not respond
         self._silent_after: dict[str, set[str]] = {}
 
-    @property
-    def path(self) -> Path:
-        """Return where it is."""
-        return self._path
-
     def store(self, over: Missing | None = None) -> Evidence[Store]:
         """Return the store itself: whose directories are in it, and what room its disk has left."""
         accounts = self._accounts
         if isinstance(accounts, Seen):
             found = Store(
-                str(self._path),
+                str(self.path),
                 accounts.value,
                 self._disk,
                 real_path=self._real_path,
                 unmounted=self._unmounted,
                 not_at_boot=self._not_at_boot,
             )
-            return Seen(found, str(self._path))
+            return Seen(found, str(self.path))
         return self._unlisted(over)
 
     def found(self, over: Missing | None = None, seconds: float = 0.0) -> Evidence[tuple[StreamDirectory, ...]]:
         """Return the streams that were read before it was ``over`` after so many seconds."""
-        accounts, where = self._accounts, str(self._path)
+        accounts, where = self._accounts, str(self.path)
         if not isinstance(accounts, Seen):
             return self._unlisted(over)
         known = self._found.copy()
@@ -181,20 +176,20 @@ class StoreDirectory(PartialRead):
     def _unlisted(self, over: Missing | None) -> Missing:
         if isinstance(self._accounts, Missing) and self.is_complete:
             return self._accounts
-        return over or Missing.of(Reason.READ_TIMED_OUT, str(self._path))
+        return over or Missing.of(Reason.READ_TIMED_OUT, str(self.path))
 
     def _read(self, mine: Reading) -> None:
         if not isinstance(self._accounts, Seen):
             self._accounts = self._list()
-            real = str(self.files.resolve(self._path))
-            self._real_path = real if real != str(self._path) else ""
+            real = str(self.files.resolve(self.path))
+            self._real_path = real if real != str(self.path) else ""
         if isinstance(self._accounts, Missing):
             return
         if not self._is_disk_silent:
             mine.item, mine.since = (), time.monotonic()
             self._disk = self.files.disk(self._place)
             self._compare_mounts()
-            if self._disk is not None and self._place != self._path:
+            if self._disk is not None and self._place != self.path:
                 self._disk = replace(self._disk, share="", inode="")
             mine.since = None
         for account in self._accounts.value:
@@ -213,7 +208,7 @@ class StoreDirectory(PartialRead):
         table = self.files.read_file("/etc/fstab", META_LIMIT)
         if self._disk is None or not self._disk.mount or isinstance(table, Missing):
             return
-        path, mount = f"{self._real_path or self._path}/", self._disk.mount.rstrip("/")
+        path, mount = f"{self._real_path or self.path}/", self._disk.mount.rstrip("/")
         entries = list(mount_entries(table.value.decode("utf-8", "replace")))
         wanted = (each.directory.rstrip("/") for each in entries if "noauto" not in each.options)
         nearest = max((each for each in wanted if path.startswith(f"{each}/")), key=len, default="")
@@ -241,13 +236,13 @@ class StoreDirectory(PartialRead):
                 self._silent_after.setdefault(account, set()).add(before)
 
     def _list(self) -> Evidence[tuple[str, ...]]:
-        self.files.read_ahead(self._path)
-        names = self.files.list_directory(self._path, MOST_ENTRIES)
+        self.files.read_ahead(self.path)
+        names = self.files.list_directory(self.path, MOST_ENTRIES)
         if isinstance(names, Seen):
             return replace(names, value=self._read_config.once(names.value))
-        if names.is_absence and self.files.kind(self._path.parent) == "directory":
-            self._place = self._path.parent
-            return Seen((), str(self._path))
+        if names.is_absence and self.files.kind(self.path.parent) == "directory":
+            self._place = self.path.parent
+            return Seen((), str(self.path))
         return names
 
     def _is_read(self, account: str) -> bool:
@@ -256,14 +251,14 @@ class StoreDirectory(PartialRead):
 
     def _account(self, mine: Reading, account: str) -> tuple[StreamDirectory, ...] | None:
         """Return the streams of an account; ``None`` where they are not known yet."""
-        folder = f"{self._path}/{account}/streams"
+        folder = f"{self.path}/{account}/streams"
         mine.item, mine.since = (account,), time.monotonic()
         streams = self._streams(account, folder)
         mine.since = None
         if isinstance(streams, Missing):
             if streams.state is State.TIMED_OUT:
                 return None
-            is_unlisted = not streams.is_absence and self.files.kind(self._path / account) == "directory"
+            is_unlisted = not streams.is_absence and self.files.kind(self.path / account) == "directory"
             return (StreamDirectory(account, "", None, streams.why),) if is_unlisted else ()
         reading = partial(self._of_account, mine, account, folder, streams.value)
         return self._read_config.account(account, streams.value.digest, reading)
@@ -314,7 +309,7 @@ class StoreDirectory(PartialRead):
 
     def _again(self, streams: Iterable[StreamDirectory]) -> Iterator[StreamDirectory]:
         for each in streams:
-            path = each.path(str(self._path))
+            path = each.path(str(self.path))
             if not _is_doubtful(each):
                 yield each
             elif self.files.kind(path) == "directory":

@@ -29,14 +29,12 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.reason import Reason
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem, UnreachedError
-from symphony_doctor.sources.node.store import META_LIMIT, SAMPLE, block_names, unused_store
+from symphony_doctor.sources.node.store import LARGEST_BLOCK, META_LIMIT, SAMPLE, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
 _SMALL: Final = 64 * 1024
 _LARGEST_SNAPSHOT: Final = 64 * 1024 * 1024
-_LARGEST_BLOCK: Final = 32 * 1024 * 1024
-"""Bytes of a message block: the server's largest default is 8 MB."""
 _MOST_STREAMS: Final = 1000
 """Streams whose consumers are listed."""
 _MOST_STORES: Final = 8
@@ -115,39 +113,33 @@ async def with_states(
     """
     shared = _in_several(nodes)
     read_assigned = partial(_read_assignments, read_config.answered if read_config is not None else None)
-
-    async def each(chosen: Iterable[NodeFiles], read: Callable[[NodeFiles, FileSystem], Store]) -> list[Store]:
-        return list(
-            await asyncio.gather(*(_settled(node, file_systems[node.directory], read, deadline) for node in chosen))
-        )
-
     found = {node.directory: node for node in nodes}
 
-    def keep(chosen: Iterable[NodeFiles], stores: Iterable[Store]) -> None:
+    async def add(chosen: Sequence[NodeFiles], read: Callable[[NodeFiles, FileSystem], Store]) -> None:
+        stores = await asyncio.gather(
+            *(_settled(node, file_systems[node.directory], read, deadline) for node in chosen)
+        )
         for node, store in zip(chosen, stores, strict=True):
             found[node.directory] = replace(node, store=Seen(store, node.store.where))
 
     present = [node for node in nodes if isinstance(node.store, Seen)]
-    keep(present, await each(present, partial(_read_heads, shared)))
-    newest = _newest(found.values())
-    keep(newest, await each(newest, read_assigned))
-    rest = _with_more(found.values())
-    keep(rest, await each(rest, read_assigned))
+    await add(present, partial(_read_heads, shared))
+    await add(_newest(found.values()), read_assigned)
+    await add(_with_more(found.values()), read_assigned)
     if is_stopped:
-        deciding = _deciding(found.values())
-        keep(deciding, await each(deciding, read_assigned))
+        await add(_deciding(found.values()), read_assigned)
         if groups := _with_newer_minority(found.values()):
             stored = [node for node in found.values() if _meta(node) is not None]
-            keep(stored, await each(stored, partial(_with_logs, groups)))
+            await add(stored, partial(_with_logs, groups))
     # without the network, a server can run although none is known to
     if read_config is not None or is_changing or is_stopped:
         found = await _reconciled(found, file_systems, deadline, adds=read_config is not None)
     known = _assigned(found.values())
     unknown = [node for node in found.values() if _meta(node) is not None and _holds_more(node, known)]
-    keep(unknown, await each(unknown, partial(_with_consumers, known)))
+    await add(unknown, partial(_with_consumers, known))
     rivals = [node for node in found.values() if isinstance(node.store, Seen) and _holds_more(node, known)]
     if is_stopped and len(rivals) > 1:
-        keep(rivals, await each(rivals, partial(_with_own_positions, known)))
+        await add(rivals, partial(_with_own_positions, known))
     return list(found.values())
 
 
@@ -166,10 +158,9 @@ async def _reconciled(
 
     async def reconciled(node: NodeFiles) -> NodeFiles:
         listed, files = node.stream_directories, file_systems[node.directory]
-        name = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
-        if not metas or name is None or isinstance(listed, Missing) or listed.lacking is not None:
+        if not metas or node.server_name is None or isinstance(listed, Missing) or listed.lacking is not None:
             return node
-        held, peer = {(each.account, each.name): each for each in listed.value}, peer_id(name.value)
+        held, peer = {(each.account, each.name): each for each in listed.value}, peer_id(node.server_name)
         own = {(each.account, each.stream): each for each in assigned if each.storage == "file" and peer in each.peers}
         doubtful = sorted(held.keys() ^ own.keys() if adds else held.keys() - own.keys())[:_MOST_STREAMS]
         if not doubtful:
@@ -248,9 +239,7 @@ def _assigned(nodes: Iterable[NodeFiles]) -> frozenset[tuple[str, str]]:
 
 
 def _holds_more(node: NodeFiles, known: Container[tuple[str, str]]) -> bool:
-    return isinstance(node.stream_directories, Seen) and any(
-        (each.account, each.name) not in known for each in node.stream_directories.value
-    )
+    return any((each.account, each.name) not in known for each in items_of(node.stream_directories))
 
 
 def _with_more(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
@@ -268,15 +257,9 @@ def _read_heads(shared: Iterable[StreamDirectory], node: NodeFiles, files: FileS
     store, system = node.store.get(), node.system_account
     positions = tuple(filter(None, (_position(store, each.account, each.name, files) for each in shared)))
     meta = read_meta_head(store, system, files)
-    if isinstance(meta, Seen) or not meta.is_absence:
-        return replace(store, meta=meta, positions=positions)
-    return replace(
-        store,
-        meta=meta,
-        positions=positions,
-        former_system_account=_former(store, system, files),
-        consumers=tuple(_consumers(node, files)),
-    )
+    if isinstance(meta, Missing) and meta.is_absence:
+        store = replace(_with_consumers((), node, files), former_system_account=_former(store, system, files))
+    return replace(store, meta=meta, positions=positions)
 
 
 def _position(store: Store, account: str, stream: str, files: FileSystem) -> Position | None:
@@ -290,7 +273,7 @@ def _last_or_empty(folder: str, files: FileSystem) -> raft_state.Record | None:
     if isinstance(names, Missing):
         return None
     for name in reversed(block_names(names.value)):
-        block = files.read_file(f"{folder}/{name}", _LARGEST_BLOCK)
+        block = files.read_file(f"{folder}/{name}", LARGEST_BLOCK)
         if isinstance(block, Missing) or not raft_state.is_readable(block.value):
             return None
         if (last := raft_state.last_record(block.value)) is not None:
@@ -355,7 +338,7 @@ def _with_consumers(known: Container[tuple[str, str]], node: NodeFiles, files: F
     return replace(node.store.get(), consumers=tuple(_consumers(node, files, known)))
 
 
-def _consumers(node: NodeFiles, files: FileSystem, known: Container[tuple[str, str]] = ()) -> Iterator[StoredConsumer]:
+def _consumers(node: NodeFiles, files: FileSystem, known: Container[tuple[str, str]]) -> Iterator[StoredConsumer]:
     """Yield the consumers of the first streams on a node that are not ``known``."""
     path = node.store.get().path
     directories = items_of(node.stream_directories)
@@ -391,7 +374,7 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
     position, _ = _newest_snapshot(snapshots)
     last, is_encrypted = 0, False
     for name in reversed(block_names(blocks.value) if isinstance(blocks, Seen) else ()):
-        block = files.read_file(f"{folder}/msgs/{name}", _LARGEST_BLOCK)
+        block = files.read_file(f"{folder}/msgs/{name}", LARGEST_BLOCK)
         if isinstance(block, Missing):
             # gone since it was listed: the server has made a new snapshot
             return Missing.of(Reason.CHANGING, folder) if block.is_absence else block
@@ -443,9 +426,7 @@ def _newest_snapshot(names: Evidence[tuple[str, ...]]) -> tuple[int, str]:
     found = [
         (position, name) for name in items_of(names) if (position := raft_state.snapshot_position(name)) is not None
     ]
-    if not found:
-        return 0, ""
-    (_, index), name = max(found)
+    (_, index), name = max(found, default=((0, 0), ""))
     return index, name
 
 
@@ -456,7 +437,7 @@ def _blocks(folder: str, files: FileSystem) -> Iterator[Evidence[bytes]]:
         if not names.is_absence:
             yield names
         return
-    yield from files.read_files(folder, block_names(names.value), _LARGEST_BLOCK)
+    yield from files.read_files(folder, block_names(names.value), LARGEST_BLOCK)
 
 
 def _in_several(nodes: Iterable[NodeFiles]) -> list[StreamDirectory]:
@@ -479,8 +460,7 @@ async def with_unused(
     """Look at the stores that logs name and nats.config does not: the streams may be there."""
 
     async def with_logged_stores(node: NodeFiles) -> NodeFiles:
-        paths = _logged_stores(node)
-        if not paths or isinstance(node.store, Missing):
+        if isinstance(node.store, Missing) or not (paths := _logged_stores(node)):
             return node
         files = file_systems[node.directory]
         try:
@@ -497,11 +477,8 @@ async def with_unused(
 
 def _logged_stores(node: NodeFiles) -> tuple[str, ...]:
     logs = items_of(node.log)
-    known = (
-        {node.store.value.path, *(each.path for each in node.store.value.unused)}
-        if isinstance(node.store, Seen)
-        else set()
-    )
+    store = node.store.get()
+    known = {store.path, *(each.path for each in store.unused)}
     # the server logs a relative store_dir as it is written
     working = node.instance.value.working_directory if isinstance(node.instance, Seen) else ""
     logged = (posixpath.normpath(posixpath.join(working, path)) for log in logs for path in log.store_directories)

@@ -21,16 +21,11 @@ class TokenReader:
     def __call__(self, text: bytes | str) -> Token | Flaw:
         """Return the claims, or why the text is no JWT."""
         data = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
-        digest = _digest(data)
+        digest = hashlib.sha256(data).digest()  # it takes less memory than the text
         found = self._known.get(digest)
         if found is None:
             found = self._known[digest] = _read(data)
         return found
-
-
-def _digest(data: bytes) -> bytes:
-    """Return what stands for a text: it takes less memory."""
-    return hashlib.sha256(data).digest()
 
 
 def _read(data: bytes) -> Token | Flaw:
