@@ -356,7 +356,7 @@ class Site:
         return [await each.shell.read(f"{each.before.accounts}/{account}.jwt") or b"" for each in self.nodes]
 
     async def enter_accounts(self, then: Callable[[], Awaitable[None]]) -> None:
-        """Test the login to every account before anything stops, and ``then`` run a last test. A failure leaves no key."""
+        """Test the login to every account before any stop, ``then`` run a last test. A failure leaves no key."""
         async with self.system() as system:
             servers = len(self.record.members) or 1
             state = await self.state(system)
