@@ -152,7 +152,8 @@ class Frame:
             if is_reached((await self.diagnose(checks))[0]):
                 return True
             attempt.every = pause_after(time.process_time() - began, _PAUSE)
-        return False
+        # no further round would tell a passing state from a fault
+        return seconds > 0 and is_reached((await self.diagnose(checks, wait=0.0))[0])
 
     async def objections(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
         """Return the objections without consent that remain after elections, and after replicas have caught up."""

@@ -65,9 +65,10 @@ class Sampler(Struct, frozen=True):
         seen, stopped = await until_stopped(self._gather, request, stoppable=self.stoppable)
         taken_at, cluster = now(), cluster_of(seen)
         first = Judged(self._run(self.checks, cluster), cluster, is_interrupted=stopped)
-        # what hangs has lasted for the whole timeout, and would take as long again
         is_slow = taken_at - began >= request.seconds and not request.is_gentle
-        found = suspects(first.outcomes) if codes and request.network and not is_slow else []
+        # a node that hangs would take as long again; a cluster that is only slow has the most passing states
+        hangs = is_slow and not all(node.is_up for node in cluster.nodes)
+        found = suspects(first.outcomes) if codes and request.network and not hangs else []
         found = [each for each in found if each.code in codes and not has_mute(each, request.judging.mutes)]
         comparing = unconfirmed(first.outcomes) if seen.earlier is None else ()
         if stopped or not request.is_live or not (found or comparing):

@@ -96,6 +96,10 @@ def test_a_timeout_a_loop_and_a_bundle_take_one_sample(options: dict[str, Any]) 
     assert alarms(diagnose(DOWN, **options)[0]) == ["QU002"]
 
 
+def test_a_slow_sample_is_confirmed_if_all_nodes_are_up() -> None:
+    assert alarms(diagnose("lab/missing-jwt", HEALTHY, HEALTHY, takes=REQUEST.seconds)[0]) == []
+
+
 def test_each_round_of_waiting_takes_one_sample() -> None:
     assert diagnose(DOWN, DOWN, HEALTHY, wait=600)[0].findings == ()
 
