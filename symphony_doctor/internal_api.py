@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from operator import attrgetter
 from typing import TypeVar
 
@@ -13,7 +13,7 @@ from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.model import retention, timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.finding import with_condition
+from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, with_condition
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.lookup import (
     by_key,
@@ -43,6 +43,27 @@ def gaps_of(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:
         yield from require(cluster, attrgetter(kind))
 
 
+def node_finding(
+    *,
+    title: str,
+    detail: str,
+    subject: Subject | None = None,
+    evidence: EvidenceEntry | Iterable[EvidenceEntry],
+    remedies: tuple[Remedy, ...],
+    severity: Severity | None = None,
+    is_independent: bool = False,
+    decision: str = "",
+    former_subjects: tuple[Subject, ...] = (),
+) -> Finding:
+    """Return a finding on the nodes that its evidence comes from. The default subject is the first of them."""
+    entries = (evidence,) if isinstance(evidence, EvidenceEntry) else tuple(evidence)
+    nodes = tuple(dict.fromkeys(each.source for each in entries))
+    subject = subject or Subject("node", nodes[0])
+    return Finding(
+        title, detail, subject, nodes, entries, remedies, severity, is_independent, decision, former_subjects
+    )
+
+
 def one_sample(reason: str) -> Callable[[Check], Check]:
     """Exempt a check of live state from the confirmation by a second sample. Write it above ``@check``."""
     return lambda check: replace(check, why_one_sample=reason)
@@ -59,6 +80,7 @@ __all__ = [
     "items_of",
     "meta_leader",
     "meta_view",
+    "node_finding",
     "node_of",
     "one_sample",
     "read_at",

@@ -37,7 +37,7 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import items_of, node_of, one_sample, require
+from symphony_doctor.internal_api import items_of, node_finding, node_of, one_sample, require
 
 from ..common.trust import account_flaw, validity
 from ..common.wording import AT_RISK, DIVIDED, account_words, listing, short_key, token_words, verb
@@ -125,7 +125,7 @@ def _orphan(
     nodes = tuple(sorted(holders))
     kept = _kept_jwt(cluster, account)
     paths = {node: holders[node].value.path for node in nodes}
-    return Finding(
+    return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} orphaned data of "
         + (f"deleted account {token_words(kept[1])}" if kept else f"unknown account {short_key(account)}"),
         detail=("" if kept else "The account was deleted, its JWT has expired, or its JWT was lost. ")
@@ -135,8 +135,7 @@ def _orphan(
             else "After the next restart, its streams will make the servers unhealthy."
         ),
         subject=Subject("account", account),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, seen.where, "directories of known accounts", f"{account}/")
             for node, seen in sorted(holders.items())
         ),
@@ -328,16 +327,14 @@ def _without_jwt(cluster: Cluster, account: str, on: dict[str, int], token: Toke
     token = token or (kept[1] if kept else None)
     said = validity(None, token.expires_at, cluster.observed_at, 0) if token is not None else None
     name = token_words(token) if token is not None else short_key(account)
-    nodes = tuple(sorted(on))
     running = tuple(node.name for node in cluster.nodes if not node.is_down)
     paths = {node.name: node.store.value.path for node in cluster.nodes if isinstance(node.store, Seen)}
-    return Finding(
+    return node_finding(
         title=f"The JWT of account {name} {said[1]}" if said else f"No resolver has the JWT of account {name}",
         detail=("The resolvers have removed it. " if said else "The account was deleted, or its JWT has expired. ")
         + "The servers refuse its users. After the next restart, they will not load its streams.",
         subject=Subject("account", account),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, "JSZ", "the JWT of the account in the resolver", f"{plural(count, 'stream')}, no JWT")
             for node, count in sorted(on.items())
         ),
@@ -347,13 +344,12 @@ def _without_jwt(cluster: Cluster, account: str, on: dict[str, int], token: Toke
 
 def _not_loaded(cluster: Cluster, account: str, on: dict[str, int]) -> Finding:
     nodes = tuple(sorted(on))
-    return Finding(
+    return node_finding(
         title=f"No server has loaded the streams of account {account_words(cluster, account)}",
         detail=f"{listing(nodes)} {'has' if len(nodes) == 1 else 'have'} them on disk, and the JWT is valid. "
         "After an account was deleted or expired, a server loads its streams only when it restarts.",
         subject=Subject("account", account),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, "JSZ", f"{plural(count, 'stream')}, as on disk", "none")
             for node, count in sorted(on.items())
         ),
@@ -391,15 +387,11 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
         since = seen.value.config_loaded_at - seen.value.started_at
         if since <= margin_seconds:
             continue
-        yield Finding(
+        yield node_finding(
             title=f"The server of {node} was reloaded and no longer fetches missing account JWTs",
             detail="Until its next restart, it receives new accounts only through the periodic exchange.",
-            subject=Subject("node", node),
-            nodes=(node,),
-            evidence=(
-                EvidenceEntry(
-                    node, seen.where, "config_load_time equal to the start time", f"{since:,.0f} s after the start"
-                ),
+            evidence=EvidenceEntry(
+                node, seen.where, "config_load_time equal to the start time", f"{since:,.0f} s after the start"
             ),
             remedies=(restart((node,), "it then fetches missing account JWTs again"),),
         )

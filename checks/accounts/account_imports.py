@@ -17,7 +17,7 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import gaps_of
+from symphony_doctor.internal_api import gaps_of, node_finding
 
 from ..common.trust import account_holders
 from ..common.wording import DIVIDED, account_words, listing, verb
@@ -72,11 +72,10 @@ def _is_from_elsewhere(stream: Stream) -> bool:
 
 def _imports_nothing(cluster: Cluster, key: str, nodes: tuple[str, ...]) -> Finding:
     name = account_words(cluster, key)
-    return Finding(
+    return node_finding(
         title=f"Account {name} mirrors streams of another account, but its JWT has no imports",
         detail="Its mirrors receive no new messages.",
         subject=Subject("account", key),
-        nodes=nodes,
         evidence=_held(nodes, key, "imports from the other account", "no imports"),
         remedies=(_restore(key, name, "imports"),),
         severity=Severity.WARNING,
@@ -85,12 +84,11 @@ def _imports_nothing(cluster: Cluster, key: str, nodes: tuple[str, ...]) -> Find
 
 def _exports_too_little(cluster: Cluster, exporter: str, nodes: tuple[str, ...], importers: list[str]) -> Finding:
     name = account_words(cluster, exporter)
-    return Finding(
+    return node_finding(
         title=f"Account {name} does not export what {plural(len(importers), 'account')} "
         f"{verb(len(importers), 'imports', 'import')} from it",
         detail=f"Mirrors in {listing((account_words(cluster, key) for key in importers), 5)} get no new messages.",
         subject=Subject("account", exporter),
-        nodes=nodes,
         evidence=_held(nodes, exporter, "exports of services and streams", "an export is missing"),
         remedies=(_restore(exporter, name, "exports"),),
     )

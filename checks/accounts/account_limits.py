@@ -19,7 +19,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import by_key, gaps_of, require
+from symphony_doctor.internal_api import by_key, gaps_of, node_finding, require
 
 from ..common.trust import account_holders
 from ..common.wording import DIVIDED, account_words
@@ -173,11 +173,10 @@ def _finding(
     *further: Remedy,
     place: str = "",
 ) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"Account {account_words(cluster, account.key)} has {used} of {limit} allowed {what}{place}",
         detail=f"{consequence[0].upper()}{consequence[1:]}." if used >= limit else f"At the limit, {consequence}.",
         subject=Subject("account", account.key),
-        nodes=tuple(dict.fromkeys(entry.source for entry in evidence)),
         evidence=evidence,
         remedies=(
             *further,

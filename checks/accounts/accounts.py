@@ -37,7 +37,7 @@ from symphony_doctor.api import (
     is_account_key,
     known,
 )
-from symphony_doctor.internal_api import items_of, require, with_condition
+from symphony_doctor.internal_api import items_of, node_finding, require, with_condition
 
 from ..common.deletions import partial_deletions
 from ..common.ongoing_complaints import duration
@@ -168,12 +168,11 @@ def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: M
         if key in known_accounts:
             continue
         nodes = tuple(sorted(held))
-        yield Finding(
+        yield node_finding(
             title=f"The JWT of account {token.name or key} in symphony.config is missing on all nodes",
             detail="Symphony cannot log in to NATS or create its buckets.",
             subject=Subject("account", key),
-            nodes=nodes,
-            evidence=tuple(EvidenceEntry(node, where[node], f"{key}.jwt", "missing") for node in nodes),
+            evidence=(EvidenceEntry(node, where[node], f"{key}.jwt", "missing") for node in nodes),
             remedies=(
                 Remedy(
                     "Push the account's JWT from the host with the operator's keys. Or add it to resolver_preload on "
@@ -384,12 +383,11 @@ def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> 
     nodes = tuple(held)
     change = "set resolver.dir to a directory of this cluster alone"
     own = edit("nats.config", nodes, change, setting=SettingChange("resolver.dir"))
-    return Finding(
+    return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} {len(accounts)} accounts of another operator",
         detail="The nodes refuse them. Two clusters use one resolver directory, or the operator was replaced.",
         subject=Subject("operator key", issuer),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, paths[0], "signed by this cluster's operator", f"signed by {issuer}")
             for node, paths in held.items()
         ),
@@ -446,12 +444,11 @@ def _without_valid(account: str, nodes: tuple[str, ...], paths: list[str], *, ha
 
 def _stray(name: str, paths: tuple[str, ...], nodes: tuple[str, ...]) -> Finding:
     """Report a file whose name is no account's key, such as a copy: no account depends on it."""
-    return Finding(
+    return node_finding(
         title=f"The resolver directory of {listing(nodes)} contains a stray file: {name}.jwt",
         detail="The server treats every .jwt file as an account, and offers this one to the other servers.",
         subject=Subject("file", f"{name}.jwt"),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, path, "a file named after an account's public key", name)
             for node, path in zip(nodes, paths, strict=True)
         ),

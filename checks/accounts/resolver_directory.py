@@ -20,11 +20,10 @@ from symphony_doctor.api import (
     Same,
     Seen,
     Severity,
-    Subject,
     check,
     plural,
 )
-from symphony_doctor.internal_api import node_of, require
+from symphony_doctor.internal_api import node_finding, node_of, require
 
 from ..remedies.commands import edit, read_log
 
@@ -81,13 +80,11 @@ def _is_empty_list(missing: Missing) -> bool:
 
 
 def _lists_nothing(node: str, missing: Missing) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"The resolver on {node} lists no accounts",
         detail="The server cannot read its resolver directory, or the directory is empty. Users of accounts that the "
         "server has not loaded may be refused.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, missing.where, "at least the system account", "an empty list"),),
+        evidence=EvidenceEntry(node, missing.where, "at least the system account", "an empty list"),
         remedies=(
             Remedy(
                 f"Look for 'too many open files' or 'permission denied' in the log of {node}. Or run the doctor there",
@@ -100,15 +97,13 @@ def _lists_nothing(node: str, missing: Missing) -> Finding:
 def _not_writable(cluster: Cluster, node: str, events: list[LogEvent]) -> Finding:
     directory = events[-1].peer
     reason = events[-1].error
-    return Finding(
+    return node_finding(
         title=f"{node} cannot write to its resolver directory: {reason}"
         if directory
         else f"The resolver on {node} has reached its limit of accounts: {reason}",
         detail=f"The JWTs of {plural(len(events), 'account')} are missing there. Their users cannot log in through "
         f"{node}.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=tuple(EvidenceEntry(node, event.where, "a stored JWT", event.text) for event in events[:10]),
+        evidence=(EvidenceEntry(node, event.where, "a stored JWT", event.text) for event in events[:10]),
         remedies=(
             _give_back(cluster, node, directory)
             if directory

@@ -19,7 +19,7 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import node_of, require
+from symphony_doctor.internal_api import node_finding, node_of, require
 
 from ..common.trust import account_issuers, accounts_with_streams, partly_listed_keys, retired_keys
 from ..common.wording import DIVIDED, account_words, listing, short_key, verb
@@ -71,13 +71,12 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
         }
         names = listing((account_words(cluster, each) for each in accounts), _MOST)
         running = [node.name for node in cluster.nodes if not node.is_down]
-        yield Finding(
+        yield node_finding(
             title=f"The operator JWT does not list the key {short_key(key)}, which signed "
             f"{plural(len(accounts), 'account')}",
             detail=f"After their next start, the servers refuse {names}.",
             subject=Subject("operator key", key),
-            nodes=tuple(holders),
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(
                     node,
                     where,

@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import ALL_INTERFACES, require, route_addresses
+from symphony_doctor.internal_api import ALL_INTERFACES, node_finding, require, route_addresses
 
 from ..common.wording import listing, verb
 from ..remedies.commands import configure, edit
@@ -65,13 +65,12 @@ def advertise_address(cluster: Cluster) -> Iterator[Finding | Gap]:
             found.setdefault((others[0], text), []).append(entry)
     for (other, text), entries in sorted(found.items()):
         nodes = tuple(entry.source for entry in entries)
-        yield Finding(
+        yield node_finding(
             title=f"{listing(nodes)} {verb(len(nodes), 'advertises', 'advertise')} the client address of {other}",
             detail=f"Clients receive {text} instead of the address of {listing(nodes)}. "
             f"If {other} fails, they cannot reconnect.",
             subject=Subject("setting", "nats.config/client_advertise"),
-            nodes=nodes,
-            evidence=tuple(entries),
+            evidence=entries,
             remedies=(_advertise_own("client_advertise", entries),),
         )
     yield from _same_route_address(cluster)
@@ -90,14 +89,12 @@ def _same_route_address(cluster: Cluster) -> Iterator[Finding]:
         # the node whose own address it is has the right one
         wrong = [entry for entry in entries if entry.expected != entry.actual]
         if len(entries) > 1 and wrong:
-            nodes = tuple(entry.source for entry in wrong)
             everyone = listing([entry.source for entry in entries])
-            yield Finding(
+            yield node_finding(
                 title=f"{everyone} advertise the same route address: {entries[0].actual}",
                 detail="The other servers receive one address for all of them, and cannot connect to each.",
                 subject=Subject("setting", "nats.config/cluster.advertise"),
-                nodes=nodes,
-                evidence=tuple(wrong),
+                evidence=wrong,
                 remedies=(_advertise_own("cluster.advertise", wrong),),
             )
 

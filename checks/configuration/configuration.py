@@ -41,7 +41,7 @@ from symphony_doctor.api import (
     on_each,
     path_argument,
 )
-from symphony_doctor.internal_api import items_of, one_sample, require, with_condition
+from symphony_doctor.internal_api import items_of, node_finding, one_sample, require, with_condition
 
 from ..common.terminating import terminating
 from ..common.wording import DIVIDED, STORE_FAILS
@@ -161,12 +161,11 @@ def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool 
     elif place is not None:
         line = place[0].split(":")[1]
         correct = (edit(file, (node.name,), f"correct line {line}", setting=SettingChange("", line=int(line))),)
-    return Finding(
+    return node_finding(
         title=f"{node.name} cannot start with its {name}" if is_parsed else f"Cannot read {name} on {node.name}",
         detail=f"{why}.",
         subject=Subject("file", f"{node.name}/{name}"),
-        nodes=(node.name,),
-        evidence=(EvidenceEntry(node.name, where, f"a readable, valid {name}", why),),
+        evidence=EvidenceEntry(node.name, where, f"a readable, valid {name}", why),
         remedies=(
             *correct,
             Remedy(
@@ -221,7 +220,7 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
         configured = isinstance(node.nats_config, Seen) and node.nats_config.value.jetstream is not None
         by_itself = configured and node.is_up
         still_on = not configured and isinstance(node.jetstream, Seen) and node.jetstream.value.enabled
-        yield Finding(
+        yield node_finding(
             title=f"JetStream is off on {node.name}",
             detail=(
                 f"nats.config enables JetStream, but the server of {node.name} disabled it."
@@ -230,9 +229,7 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
                 if still_on
                 else f"{node.name} has no stream replicas and does not count toward the quorum."
             ),
-            subject=Subject("node", node.name),
-            nodes=(node.name,),
-            evidence=(EvidenceEntry(node.name, seen.where, "JetStream on", "JetStream off"),),
+            evidence=EvidenceEntry(node.name, seen.where, "JetStream on", "JetStream off"),
             remedies=(
                 (
                     Remedy(
@@ -313,21 +310,17 @@ def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
             for other in cluster.nodes
             if other.name != node.name and _has_identity(other.symphony_config, other.nats_config)
         ]
-        yield Finding(
+        yield node_finding(
             title=f"{node.name} is not set up: its configuration contains no identity",
             detail=(
                 f"{node.name} still shows the setup wizard and does not count toward the quorum. "
                 "Do not run the wizard there, because it would create a second identity."
             ),
-            subject=Subject("node", node.name),
-            nodes=(node.name,),
-            evidence=(
-                EvidenceEntry(
-                    node.name,
-                    symphony.where if isinstance(symphony, Seen) else nats.where,
-                    "an operator JWT, an account JWT or a seed",
-                    "none",
-                ),
+            evidence=EvidenceEntry(
+                node.name,
+                symphony.where if isinstance(symphony, Seen) else nats.where,
+                "an operator JWT, an account JWT or a seed",
+                "none",
             ),
             remedies=(_copy(others[0], node.name),) if others else (),
         )
@@ -423,24 +416,20 @@ def _refused_reload(node: Node) -> LogEvent | None:
 
 
 def _changed_since(node: str, entry: EvidenceEntry) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"The server of {node} does not use the present nats.config yet",
         detail="The file has changed since the server loaded it. The change has no effect until Symphony restarts.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=(entry,),
+        evidence=entry,
         remedies=(restart((node,), "it then loads nats.config"),),
     )
 
 
 def _lost_key(node: str, entry: EvidenceEntry) -> Finding:
     change = "set jetstream.key to the former key again, because the store is encrypted"
-    return Finding(
+    return node_finding(
         title=f"{node} cannot start with its present nats.config: jetstream.key is missing",
         detail="The store is encrypted. Without its key, the server refuses to start.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=(entry,),
+        evidence=entry,
         remedies=(edit("nats.config", (node,), change, setting=SettingChange("jetstream.key")),),
         severity=Severity.ERROR,
     )
@@ -448,12 +437,10 @@ def _lost_key(node: str, entry: EvidenceEntry) -> Finding:
 
 def _not_loaded(node: str, refused: LogEvent, *entries: EvidenceEntry) -> Finding:
     reason = refused.about
-    return Finding(
+    return node_finding(
         title=f"The server of {node} refused to reload nats.config",
         detail=(f"Reported by the server: {reason}. " if reason else "")
         + "The former configuration stays in effect until the next start.",
-        subject=Subject("node", node),
-        nodes=(node,),
         evidence=(*entries, EvidenceEntry(node, refused.where, "Reloaded server configuration", refused.text)),
         remedies=(
             restart((node,), "it then loads nats.config")

@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     groups,
     size_words,
 )
-from symphony_doctor.internal_api import one_sample, require
+from symphony_doctor.internal_api import node_finding, one_sample, require
 
 from ..common.streams import largest_reservations
 from ..common.terminating import require_staying
@@ -107,12 +107,11 @@ def _above_disk(cluster: Cluster, blocks: dict[str, tuple[Seen[int | None], Seen
     if not found:
         return
     smallest = min(size for _, size in found.values())
-    yield Finding(
+    yield node_finding(
         title=f"jetstream.max_file on {listing(found)} is larger than the disk",
         detail="If the disk is full before the limit is reached, the server turns JetStream off.",
         subject=Subject("setting", "nats.config/jetstream.max_file above the disk"),
-        nodes=tuple(found),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, limit.where, f"max_file below {size_words(size)}", size_words(limit.value or 0))
             for node, (limit, size) in found.items()
         ),
@@ -210,7 +209,7 @@ def _too_small(
             continue
         yield (
             limit,
-            Finding(
+            node_finding(
                 title=(
                     f"jetstream.{limit} on {node} is lower than the {what} size"
                     if most
@@ -218,7 +217,6 @@ def _too_small(
                 ),
                 detail=_shortage(live, is_file=limit == "max_file", used=used, most=most, is_stored=what == "stored"),
                 subject=Subject("setting", f"nats.config/jetstream.{limit} of {node}"),
-                nodes=(node,),
                 evidence=(
                     EvidenceEntry(node, seen.where, f"{limit} above {size_words(used)}", f"{limit} {size_words(most)}"),
                     *_entries(limit, {node: size}, f"{limit} above {size_words(used)}"),
@@ -285,15 +283,12 @@ def resolver_type(cluster: Cluster) -> Iterator[Finding | Gap]:
             actual = f"type {resolver.kind or '(not set)'}"
         else:
             actual = "no dir"
-        yield Finding(
+        yield node_finding(
             title=f"{node} does not have a full account resolver: {actual}",
             detail=f"{node} does not store account JWTs or share them with the other nodes.",
             subject=Subject("setting", f"nats.config/resolver of {node}"),
-            nodes=(node,),
-            evidence=(
-                EvidenceEntry(
-                    node, resolver.where if resolver is not None else seen.where, "type full, with a dir", actual
-                ),
+            evidence=EvidenceEntry(
+                node, resolver.where if resolver is not None else seen.where, "type full, with a dir", actual
             ),
             remedies=(
                 copy_key(

@@ -20,7 +20,7 @@ from symphony_doctor.api import (
     check,
     separating_settings,
 )
-from symphony_doctor.internal_api import gaps_of, one_sample
+from symphony_doctor.internal_api import gaps_of, node_finding, one_sample
 
 from ..common.wording import DIVIDED, listing, short_key, verb
 from ..remedies.commands import with_action
@@ -76,14 +76,13 @@ def next_start_separates(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _finding(cluster: Cluster, node: Node, changed: tuple[SeparatingSetting, ...]) -> Finding:
     keys = [each.key for each in changed]
     is_identity = keys[0] in _IDENTITY
-    return Finding(
+    return node_finding(
         title=f"{node.name} will leave the cluster at its next start: {listing(keys)} "
         f"{verb(len(keys), 'was', 'were')} changed in nats.config",
         detail=f"{_CONSEQUENCES[keys[0]]} Do not restart {node.name} before you restore the former "
         f"{verb(len(keys), 'value', 'values')}.",
         subject=Subject("setting", f"{node.name}/{keys[0]}"),
-        nodes=(node.name,),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node.name, each.where, short_key(each.running), short_key(each.written)) for each in changed
         ),
         remedies=(_restore(cluster, node, changed[0]),),

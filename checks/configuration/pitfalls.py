@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.wording import listing
 from ..remedies.commands import DURATION, configure, edit
@@ -60,12 +60,11 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
     for (key, read, advice), by_node in sorted(found.items()):
         nodes = tuple(by_node)
         first = by_node[nodes[0]]
-        yield Finding(
+        yield node_finding(
             title=f"{key} in nats.config has an unintended effect on {listing(nodes)}",
             detail=f"nats.config contains {first.written}. The server uses {read}.",
             subject=Subject("setting", f"nats.config/{key}"),
-            nodes=nodes,
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(node, pitfall.where, advice, f"{pitfall.written}: the server uses {read}")
                 for node, pitfall in by_node.items()
             ),

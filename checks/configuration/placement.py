@@ -15,7 +15,7 @@ from symphony_doctor.api import (
     check,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.wording import IDENTITY, listing
 from ..remedies.commands import edit
@@ -59,13 +59,12 @@ def placement_tags(cluster: Cluster) -> Iterator[Finding | Gap]:
     if len(different) >= wanted:
         return
     names = tuple(sorted(tags))
-    yield Finding(
+    yield node_finding(
         title=f"Streams cannot have {wanted} replicas: too few different server tags with the prefix {prefix}",
         detail="With jetstream.unique_tag, each replica needs a node with another tag. New streams and buckets are "
         "refused: 'server tag not unique'.",
         subject=Subject("setting", "nats.config/jetstream.unique_tag"),
-        nodes=names,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, _where(configs[node].value), f"a tag of its own with {prefix}", tags[node] or "no tag")
             for node in names
         ),

@@ -24,7 +24,7 @@ from symphony_doctor.api import (
     SymphonyConfig,
     check,
 )
-from symphony_doctor.internal_api import DEFAULT_UI_PORT, require, route_addresses
+from symphony_doctor.internal_api import DEFAULT_UI_PORT, node_finding, require, route_addresses
 
 from ..common.route_targets import host_of
 from ..common.wording import listing
@@ -106,12 +106,11 @@ def _used_twice(ports: Mapping[str, list[_Port]], used: set[int]) -> Iterator[Fi
 
 
 def _twice(node: str, one: _Port, other: _Port, free: int) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"{node} uses port {one.port} twice ({one.what} and {other.what})",
         detail="Its server cannot start with this configuration.",
         subject=Subject("setting", f"port {one.port} of {node}"),
-        nodes=(node,),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, port.where, "a unique port", f"{port.what} port {port.port}") for port in (one, other)
         ),
         remedies=(_move(node, other, f"set another {other.what} port, such as {free}", free),),
@@ -135,12 +134,11 @@ def _clash(number: int, ports: dict[str, _Port], free: int, is_down: set[str]) -
     # the one that lost the port gets another one
     loser = max(nodes, key=lambda node: (node in is_down, node))
     moved = ports[loser]
-    return Finding(
+    return node_finding(
         title=f"{listing(nodes)} use the same port {number} on one host ({listing(kinds)})",
         detail="Only one of them can listen on this port. The node that starts later fails.",
         subject=Subject("setting", f"port {number}"),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, port.where, "a unique port", f"{port.what} port {number}")
             for node, port in sorted(ports.items())
         ),

@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     groups,
     plural,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.wording import differing, listing, short_key, side_by_side, token_words, usual, verb
 from ..remedies.commands import READ_ALL
@@ -225,12 +225,11 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from (Gap(name, each) for name in lacking if isinstance(each := results[name], Missing))
     if not rejected or not accepted:
         return
-    yield Finding(
+    yield node_finding(
         title=f"{listing(rejected)} {verb(len(rejected), 'rejects', 'reject')} the identity of {listing(accepted)}",
         detail="The nodes cannot authenticate each other's users (split brain).",
         subject=Subject("cluster", "login"),
-        nodes=tuple(rejected),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(name, each.where, "the same access", _REJECTIONS[each.reason])
             for name, each in rejected.items()
         ),

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import node_of, require
+from symphony_doctor.internal_api import node_finding, node_of, require
 
 from ..common.trust import DAY, account_flaw, operator_flaw, validity
 from ..common.wording import listing, short_key, token_words
@@ -165,7 +165,7 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
         said = validity(token.not_before, token.expires_at, cluster.observed_at, soon_days)
         if said is not None:
             severity, words = said
-            yield Finding(
+            yield node_finding(
                 title=f"The JWT of {token.kind} {token_words(token)} {words}",
                 detail=(
                     "Servers refuse all users of an account whose JWT is not valid. They delete an expired JWT."
@@ -173,8 +173,7 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
                     else "Servers keep running and report it in their logs, but tools refuse to sign with it."
                 ),
                 subject=Subject("account" if token.kind == "account" else "operator", key),
-                nodes=tuple(sorted(places)),
-                evidence=tuple(
+                evidence=(
                     EvidenceEntry(node, where, f"valid for at least {soon_days} days", words)
                     for node, where in sorted(places.items())
                 ),

@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import one_sample, timing
+from symphony_doctor.internal_api import node_finding, one_sample, timing
 
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
 from ..common.cuts import Cut, Limit, find_cut
@@ -116,12 +116,11 @@ def _cut(
     remedies = [Remedy(f"{change}. This shows the connections", (_CLOSED,))]
     if limit is not Limit.LIFETIME:
         remedies.append(_ping_more_often(cluster, max(1, int((seconds if limit is Limit.IDLE else interval) // 3))))
-    return Finding(
+    return node_finding(
         title=title,
         detail=f"{cause}. {'Browsers' if first.is_websocket else 'Clients'} miss messages until they reconnect.",
         subject=Subject("setting", f"{first.name}: {limit.name.lower()}"),
-        nodes=tuple(sorted(counts)),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, "CONNZ", "connections that stay open", f"{count} ended after about {seconds} s")
             for node, count in sorted(counts.items())
         ),
@@ -240,12 +239,11 @@ def _failing(
         what = "send data that is not NATS"
         cause = f"adds a PROXY protocol header, or uses {'HTTP' if has_tls else 'TLS or HTTP'} toward the nodes"
     effect = "No client gets through." if severity is Severity.WARNING else "They come as regularly as a health check."
-    return Finding(
+    return node_finding(
         title=f"All connections from {hosts} to {listing(sorted(counts))} {what}",
         detail=f"{effect} If this is a load balancer, it probably {cause}.",
         subject=Subject("setting", f"connections that {what}"),
-        nodes=tuple(sorted(counts)),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, "CONNZ", "clients that log in", f"{count} attempts without a login")
             for node, count in sorted(counts.items())
         ),

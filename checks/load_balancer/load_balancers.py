@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
+from symphony_doctor.internal_api import node_finding
 
 from ..common.wording import listing, verb
 from ..remedies.commands import edit
@@ -151,14 +152,11 @@ def _same_origin(cluster: Cluster) -> Iterator[Finding]:
     }
     if strict:
         change = "replace websocket.same_origin by allowed_origins with the public address, such as https://HOST"
-        yield Finding(
+        yield node_finding(
             title=f"websocket.same_origin on {listing(strict)} refuses browsers behind a load balancer",
             detail="The load balancer ends TLS, so the address of the page (https) is never that of the node (http).",
             subject=Subject("setting", "nats.config/websocket.same_origin"),
-            nodes=tuple(strict),
-            evidence=tuple(
-                EvidenceEntry(node, where, "allowed_origins", "same_origin") for node, where in strict.items()
-            ),
+            evidence=(EvidenceEntry(node, where, "allowed_origins", "same_origin") for node, where in strict.items()),
             remedies=(edit("nats.config", strict, change, setting=SettingChange("websocket.same_origin")),),
             severity=Severity.WARNING,
         )

@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     check,
     incomplete_chains,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.chains import PORT_NAMES, by_issuer, chain_finding
 from ..common.trust import renew, validity
@@ -73,14 +73,13 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
         renewed = sorted(
             {entry.where for name in nodes for entry in values[name].value if _replaces(entry, certificate, entries)}
         )
-        yield Finding(
+        yield node_finding(
             title=f"The certificate of {listing(nodes)} {words}",
             detail=f"The {listing(ports)} {verb(len(ports), 'port uses', 'ports use')} it"
             + (f" ({certificate.subject}, issued by {certificate.issuer})." if certificate.subject else ".")
             + (f" {listing(renewed)} contains a newer one, which is not loaded yet." if renewed else ""),
             subject=Subject(kind, identity),
-            nodes=nodes,
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(
                     name, entry.where, f"valid for at least {soon_days} days", f"{PORT_NAMES[entry.port]} port: {words}"
                 )
@@ -134,12 +133,11 @@ def _expired_trust(signer: Signer, places: dict[str, str], _: Severity, words: s
 
 
 def _expired_intermediate(signer: Signer, places: dict[str, str], severity: Severity, words: str) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"The intermediate certificate of {listing(places)} {words}",
         detail=f"It is {signer.name}. Clients and servers refuse a chain with an expired certificate.",
         subject=Subject("certificate", f"intermediate {signer.name}"),
-        nodes=tuple(places),
-        evidence=tuple(EvidenceEntry(node, where, "a valid chain", words) for node, where in places.items()),
+        evidence=(EvidenceEntry(node, where, "a valid chain", words) for node, where in places.items()),
         remedies=(
             Remedy(
                 f"Replace the intermediate certificate in cert_file on {listing(places)} with the renewed one, or "

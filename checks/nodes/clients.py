@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import DIVIDED, listing, short_key
@@ -222,12 +222,11 @@ def _handshakes(cluster: Cluster, reason: str, failed: dict[str, list[LogEvent]]
     if reason == "untrusted" and any(each.chain and each.chain.may_lack_intermediate for each in certificates):
         change = f"{_APPEND}. Otherwise {change[0].lower()}{change[1:]}"
     signed = f" {listing(issuers)} signed the certificate." if reason == "untrusted" and issuers else ""
-    return Finding(
+    return node_finding(
         title=title.format(listing(nodes)),
         detail=f"They cannot connect. These clients are at {hosts}.{signed}",
         subject=Subject("setting", f"nats.config/tls: {reason}"),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, event.where, "a TLS handshake that succeeds", event.text)
             for node, events in failed.items()
             for event in events[:3]

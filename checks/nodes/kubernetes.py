@@ -30,7 +30,7 @@ from symphony_doctor.api import (
     keeps_name,
     known,
 )
-from symphony_doctor.internal_api import gaps_of, one_sample, require
+from symphony_doctor.internal_api import gaps_of, node_finding, one_sample, require
 
 from ..common.wording import listing, verb
 from ..remedies.commands import container_name, describe_container, report
@@ -109,13 +109,11 @@ def pod_restarting(
             title = f"{what} {pod.name} restarted {pod.restarts} times"
             remedy = Remedy("Find out why the container ended", (_logs(pod), describe_container(pod)))
         fatal = fatal_lines[node] if pod.waiting and not pod.is_stopped else None
-        yield Finding(
+        yield node_finding(
             title=title,
             detail="The node is missing from the cluster while its container restarts."
             + (f" Its log ends with: {fatal.text}" if fatal is not None else ""),
-            subject=Subject("node", node),
-            nodes=(node,),
-            evidence=(EvidenceEntry(node, seen.where, "a running container", found),),
+            evidence=EvidenceEntry(node, seen.where, "a running container", found),
             remedies=(remedy,),
             severity=Severity.ERROR if pod.waiting else Severity.WARNING,
         )
@@ -156,12 +154,10 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
         if mount is not None and mount.is_persistent:
             continue
         found = f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
-        yield Finding(
+        yield node_finding(
             title=f"The JetStream store of {node} is not on a persistent volume",
             detail=f"If {_kind(pod)} {pod.name} is deleted, all data of this node is lost.",
-            subject=Subject("node", node),
-            nodes=(node,),
-            evidence=(EvidenceEntry(node, path, "a persistent volume", found),),
+            evidence=EvidenceEntry(node, path, "a persistent volume", found),
             remedies=(
                 Remedy(
                     "Keep the store on a volume (in a Helm chart: persistence). Do not delete the container before its "
@@ -173,12 +169,10 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _store_not_mounted(node: str, path: str) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"The JetStream store of {node} is not on a persistent volume",
         detail="If its container is deleted, for example by `docker compose down`, all data of this node is lost.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, path, "a volume of the service in the Compose file", "none"),),
+        evidence=EvidenceEntry(node, path, "a volume of the service in the Compose file", "none"),
         remedies=(
             Remedy(
                 f"For one node at a time: stop its container, copy {path} out of it (docker cp), mount the copy in "
@@ -220,12 +214,11 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not name or len(nodes) == 1 or cluster.size - len(nodes) >= cluster.majority:
             continue
         is_zone = kind == "zone"
-        yield Finding(
+        yield node_finding(
             title=f"{len(nodes)} of {cluster.size} nodes run {'in' if is_zone else 'on'} {kind} {name}",
             detail=f"If this {kind} fails or is drained, the cluster has no quorum.",
             subject=Subject("cluster", name),
-            nodes=tuple(nodes),
-            evidence=tuple(EvidenceEntry(node, pods[node].where, f"another {kind}", name) for node in nodes),
+            evidence=(EvidenceEntry(node, pods[node].where, f"another {kind}", name) for node in nodes),
             remedies=(
                 Remedy(
                     f"Spread the pods over {kind}s: set topologySpreadConstraints or podAntiAffinity in the Helm chart",
@@ -265,14 +258,11 @@ def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
     if len(open_pods) < 2 or cluster.size <= 2:  # noqa: PLR2004 - one eviction costs no quorum of three
         return
     namespace = next(iter(open_pods.values())).value.namespace
-    yield Finding(
+    yield node_finding(
         title=f"No PodDisruptionBudget protects {listing([*open_pods])}",
         detail="An upgrade of the machines can evict several pods at once, and the cluster has no quorum then.",
         subject=Subject("cluster", namespace),
-        nodes=tuple(open_pods),
-        evidence=tuple(
-            EvidenceEntry(node, seen.where, "a PodDisruptionBudget", "none") for node, seen in open_pods.items()
-        ),
+        evidence=(EvidenceEntry(node, seen.where, "a PodDisruptionBudget", "none") for node, seen in open_pods.items()),
         remedies=(
             Remedy(
                 "Create a PodDisruptionBudget with maxUnavailable: 1 for the labels of these pods",
@@ -304,12 +294,10 @@ def liveness_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
         probe = seen.value.liveness
         if probe is None or not probe.needs_quorum:
             continue
-        yield Finding(
+        yield node_finding(
             title=f"The liveness probe of pod {seen.value.name} fails without a quorum",
             detail=f"Kubernetes kills the node after {probe.seconds} s without a quorum, so it may never return.",
-            subject=Subject("node", node),
-            nodes=(node,),
-            evidence=(EvidenceEntry(node, seen.where, "/api/v1/ping", probe.path),),
+            evidence=EvidenceEntry(node, seen.where, "/api/v1/ping", probe.path),
             remedies=(
                 Remedy(
                     "Let the liveness probe ask /api/v1/ping on the UI port in the values of the Helm chart",
@@ -402,13 +390,12 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not found or cluster.size == 1:
         return
     namespace = next(iter(found.values())).value.namespace
-    yield Finding(
+    yield node_finding(
         title=f"{listing([*found])} {verb(len(found), 'gets', 'get')} a new server name with each restart",
         detail="The servers have the names of their pods, and only the pods of a StatefulSet keep their names. Do not "
         "restart several nodes.",
         subject=Subject("cluster", namespace),
-        nodes=tuple(found),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, seen.where, "a pod of a StatefulSet", seen.value.workload)
             for node, seen in found.items()
         ),
@@ -456,12 +443,11 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
             causes.setdefault(cause, {})[node] = entry
     has_quorum = sum(node.is_down for node in cluster.nodes) <= cluster.size - cluster.majority
     for (title, remedy), entries in causes.items():
-        yield Finding(
+        yield node_finding(
             title=title,
             detail="A pod is ready only with a quorum. Once most pods are down, the cluster cannot start again.",
             subject=Subject("cluster", " ".join(title.split()[:2])),
-            nodes=tuple(entries),
-            evidence=tuple(entries.values()),
+            evidence=entries.values(),
             remedies=(remedy,),
             severity=Severity.WARNING if has_quorum else Severity.ERROR,
         )

@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import node_finding, one_sample
 
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
 from ..common.route_targets import is_loopback
@@ -60,12 +60,11 @@ def login_timeouts(
     hosts = listing(dict.fromkeys(address.host for address, _ in found), 3)
     who = "Browsers" if all(address.is_websocket for address, _ in found) else "Clients"
     block = "authorization block (also in websocket.authorization, if that has a timeout)"
-    yield Finding(
+    yield node_finding(
         title=f"Logins from {hosts} time out after {seconds} s",
         detail=f"{who} get 'Authentication Timeout', and connect only after some attempts or never.",
         subject=Subject("setting", "authorization.timeout"),
-        nodes=tuple(sorted(counts)),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, "CONNZ", "logins in time", f"{count} ended with Authentication Timeout")
             for node, count in sorted(counts.items())
         ),

@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.wording import AT_RISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
@@ -283,8 +283,7 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     if size % 2:
         return
     tolerates = size - cluster.majority
-    names = tuple(node.name for node in cluster.nodes)
-    yield Finding(
+    yield node_finding(
         title=f"The cluster has {size} nodes: an even number adds no fault tolerance",
         detail=(
             "If one of the two nodes fails, the quorum is lost: all writes stop."
@@ -292,8 +291,7 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
             else f"{size} nodes tolerate {plural(tolerates, 'failed node')}, the same as {size - 1} nodes."
         ),
         subject=Subject("cluster", "size"),
-        nodes=names,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node.name, "", "an odd number of nodes", f"found in: {', '.join(node.known_from)}")
             for node in cluster.nodes
         ),

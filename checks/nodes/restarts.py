@@ -20,11 +20,10 @@ from symphony_doctor.api import (
     Remedy,
     Same,
     Severity,
-    Subject,
     Unit,
     check,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.wording import minute_words
 from ..remedies.commands import read_log
@@ -90,16 +89,12 @@ _INTERRUPTED = 2
 
 def _interrupted(node: Node, log: Log, times: int) -> Finding:
     streams = f" It is loading {list_loading(log.loading)}." if log.loading else ""
-    return Finding(
+    return node_finding(
         title=f"{node.name} was stopped {times} times before it had loaded its streams",
         detail="Its ports open when all streams are loaded. A liveness probe, a start timeout or a user stops it "
         f"before that, and the next start begins again.{streams}",
-        subject=Subject("node", node.name),
-        nodes=(node.name,),
-        evidence=(
-            EvidenceEntry(
-                node.name, log.path, "'Server is ready' after each start", f"{times} starts that ended before that"
-            ),
+        evidence=EvidenceEntry(
+            node.name, log.path, "'Server is ready' after each start", f"{times} starts that ended before that"
         ),
         remedies=(
             Remedy(
@@ -121,12 +116,10 @@ def _goes_on(log: Log, crashes: list[float], now: float) -> bool:
 
 
 def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"{node} crashed or was killed {len(crashes)} times in {minute_words(now - crashes[0])}",
         detail="Its log contains no shutdown before these starts. The node is missing after each crash.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, log.path, "a shutdown before each start", f"{len(crashes)} starts without one"),),
+        evidence=EvidenceEntry(node, log.path, "a shutdown before each start", f"{len(crashes)} starts without one"),
         remedies=(
             Remedy(
                 f"Find out what ends the server of {node}",
@@ -147,12 +140,10 @@ def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:
 def _started_twice(node: str, fatal: FatalLine, starts: int) -> Finding:
     port = fatal.port
     sockets = Inspect(("ss", "-ltnp", *(("sport", "=", f":{port}") if port else ())), as_root=True, node=node)
-    return Finding(
+    return node_finding(
         title=f"A second process of {node} is started repeatedly, but its ports are in use",
         detail="Each start also opens the store of the running server, which can damage it.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, fatal.where, "one process", f"{starts} starts, the last one: {fatal.text}"),),
+        evidence=EvidenceEntry(node, fatal.where, "one process", f"{starts} starts, the last one: {fatal.text}"),
         remedies=(
             Remedy(
                 f"Find both processes of {node}, and stop the one that its service manager does not start",

@@ -30,7 +30,7 @@ from symphony_doctor.api import (
     check,
     size_words,
 )
-from symphony_doctor.internal_api import one_sample, require
+from symphony_doctor.internal_api import node_finding, one_sample, require
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import FULL_DISK
@@ -89,14 +89,13 @@ def server_limit(
 def _connections(node: str, seen: Seen[Server]) -> Finding:
     used, limit = seen.value.connections, seen.value.max_connections
     is_full = used >= limit
-    return Finding(
+    return node_finding(
         title=f"{node} has {used} of {limit} allowed client connections",
         detail="The server refuses new clients with 'maximum connections exceeded'."
         if is_full
         else "At max_connections, the server refuses new clients.",
         subject=Subject("setting", f"max_connections of {node}"),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, seen.where, f"fewer than max_connections {limit}", str(used)),),
+        evidence=EvidenceEntry(node, seen.where, f"fewer than max_connections {limit}", str(used)),
         remedies=(
             Remedy(
                 "Find out which clients hold the connections, with system-account credentials",
@@ -110,25 +109,22 @@ def _connections(node: str, seen: Seen[Server]) -> Finding:
 
 def _replicated(node: str, seen: Seen[Server]) -> Finding:
     used, limit = seen.value.ha_assets, seen.value.max_ha_assets
-    return Finding(
+    return node_finding(
         title=f"{node} has {used} of {limit} allowed replicated streams and consumers",
         detail=("New" if used >= limit else "At the limit, new")
         + " streams get no replica on this node. With too few nodes below their limit, no stream can be created.",
         subject=Subject("setting", f"jetstream.limits.max_ha_assets of {node}"),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, seen.where, f"fewer than max_ha_assets {limit}", str(used)),),
+        evidence=EvidenceEntry(node, seen.where, f"fewer than max_ha_assets {limit}", str(used)),
         remedies=(edit("nats.config", (node,), "raise max_ha_assets in the limits block of jetstream"),),
         severity=None if used >= limit else Severity.WARNING,
     )
 
 
 def _files(node: str, event: LogEvent) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"{node} has too many open files",
         detail="The server cannot open stream files or accept connections.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, event.where, "a free file descriptor", event.text),),
+        evidence=EvidenceEntry(node, event.where, "a free file descriptor", event.text),
         remedies=(
             Remedy(
                 f"On {node}, set LimitNOFILE=65536 in section [Service] of the Symphony service, then restart it",
@@ -144,12 +140,11 @@ def _files(node: str, event: LogEvent) -> Finding:
 
 
 def _requests(node: str, event: LogEvent) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"{node} drops requests to the JetStream API",
         detail="Clients send more requests than the server can answer. Requests that are dropped time out.",
         subject=Subject("setting", f"jetstream.request_queue_limit of {node}"),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, event.where, "an answer to each request", event.text),),
+        evidence=EvidenceEntry(node, event.where, "an answer to each request", event.text),
         remedies=(
             Remedy(
                 "Find out which clients send the most messages, with system-account credentials",
@@ -210,12 +205,10 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
             if waits.waiting
             else f"It waited {waits.percent:.0f} % of the last minute. A restart does not help."
         )
-        yield Finding(
+        yield node_finding(
             title=f"The server of {name} waits for its disk",
             detail=detail,
-            subject=Subject("node", name),
-            nodes=(name,),
-            evidence=tuple(evidence),
+            evidence=evidence,
             remedies=(
                 Remedy(
                     f"Check the disk of {name} for errors, a lost network volume or a used-up quota",
@@ -306,18 +299,14 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
         node, use = cluster.node(name), seen.value
         if node is None or use.percent < most_percent:
             continue
-        yield Finding(
+        yield node_finding(
             title=f"{name} uses {use.percent:.0f} % of its memory limit",
             detail="At the limit, Linux kills the server. Its replicas are missing until it has started again.",
-            subject=Subject("node", name),
-            nodes=(name,),
-            evidence=(
-                EvidenceEntry(
-                    name,
-                    seen.where,
-                    f"less than {most_percent:g} %",
-                    f"{size_words(use.used)} of {size_words(use.limit)}",
-                ),
+            evidence=EvidenceEntry(
+                name,
+                seen.where,
+                f"less than {most_percent:g} %",
+                f"{size_words(use.used)} of {size_words(use.limit)}",
             ),
             remedies=(
                 Remedy(
@@ -355,12 +344,10 @@ def _stalled(node: Node, event: LogEvent, throttled_percent: float) -> Finding:
             f"Find out whether {name} lacks processor time (cpu) or has a slow disk (io)",
             (Inspect(("grep", "avg", "/proc/pressure/cpu", "/proc/pressure/io"), is_inside=True, node=name),),
         )
-    return Finding(
+    return node_finding(
         title=title,
         detail=detail,
-        subject=Subject("node", name),
-        nodes=(name,),
-        evidence=tuple(evidence),
+        evidence=evidence,
         remedies=(remedy,),
         severity=Severity.WARNING if event.about else None,
     )

@@ -31,7 +31,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import one_sample, require
+from symphony_doctor.internal_api import node_finding, one_sample, require
 
 from ..common.clocks import THIS_MACHINE, Clock, electing, odd_clocks
 from ..common.samples import earlier_sample
@@ -115,14 +115,12 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
             continue
         # as after a scale-up; JS003 reports a replica that does not get nearer to its leader
         is_copying = all("catching up" in problem for problem in problems)
-        yield Finding(
+        yield node_finding(
             title=f"{node} is not healthy: {problems[0]}",
             detail="Reported by the health check of the server"
             + (f", with {plural(len(problems) - 1, 'more problem')}." if problems[1:] else ".")
             + (" The server is copying the stream from its leader." if is_copying else ""),
-            subject=Subject("node", node),
-            nodes=(node,),
-            evidence=tuple(EvidenceEntry(node, "HEALTHZ", "ok", problem) for problem in problems[:10]),
+            evidence=(EvidenceEntry(node, "HEALTHZ", "ok", problem) for problem in problems[:10]),
             remedies=(
                 *((restart((node,), "the server then loads the stream"),) if _misses_stream(problems) else ()),
                 Remedy(
@@ -181,14 +179,10 @@ def changes_not_applied(cluster: Cluster) -> Iterator[Finding | Gap]:
     values = yield from require(cluster, lambda node: node.meta_group)
     for name, seen in sorted(values.items()):
         if waiting := seen.value.stuck_changes:
-            yield Finding(
+            yield node_finding(
                 title=f"{name} no longer applies changes to streams and consumers",
                 detail="It does not create replicas of new streams. Reapplying a stream configuration does not help.",
-                subject=Subject("node", name),
-                nodes=(name,),
-                evidence=(
-                    EvidenceEntry(name, seen.where, "all changes applied", f"{plural(waiting, 'change')} waiting"),
-                ),
+                evidence=EvidenceEntry(name, seen.where, "all changes applied", f"{plural(waiting, 'change')} waiting"),
                 remedies=(restart((name,), "the server then applies them"),),
             )
 
@@ -346,15 +340,11 @@ def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[F
 def _slow(node: str, seen: Seen[Server], now: float, most_per_day: float) -> Finding:
     server = seen.value
     routes = f", including {plural(server.slow_routes, 'route')} to other servers" if server.slow_routes else ""
-    return Finding(
+    return node_finding(
         title=f"{node} had {plural(server.slow_consumers, 'slow consumer')} in the {_since(now - server.started_at)} "
         "since its start",
         detail=f"The server disconnected them because they read too slowly{routes}.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=(
-            EvidenceEntry(node, seen.where, f"at most {most_per_day:g} a day", f"{server.slow_consumers}{routes}"),
-        ),
+        evidence=EvidenceEntry(node, seen.where, f"at most {most_per_day:g} a day", f"{server.slow_consumers}{routes}"),
         remedies=(
             Remedy(
                 "Identify the slow clients in the server's log and in the list of closed connections",

@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import gaps_of, items_of, node_of, require, timing
+from symphony_doctor.internal_api import gaps_of, items_of, node_finding, node_of, require, timing
 
 from ..common.route_pools import RouteEnd, counted_routes, expected_connections, lacks_connections, route_ends
 from ..common.samples import earlier_sample, seconds_between
@@ -89,12 +89,11 @@ def _incomplete(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
             f"Messages of about {expected - route.connections} in {pool} accounts between these nodes are lost without "
             "an error."
         )
-    return Finding(
+    return node_finding(
         title=f"The route between {one.name} and {other.name} has {route.connections} of {expected} connections",
         detail=detail,
         subject=Subject("route", f"{one.name} <-> {other.name}"),
-        nodes=(one.name, other.name),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(
                 end.node.name, "ROUTEZ", f"{expected} connections", plural(end.route.connections, "connection")
             )
@@ -151,13 +150,12 @@ def route_slow(
                 most_round_trip < before.get((end.node.name, end.route.remote_id), 0.0) != trips[end.node.name]
                 for end in pair
             )
-            yield Finding(
+            yield node_finding(
                 title=f"The route between {one} and {other} has a round trip of {min(trips.values()) * 1000:,.0f} ms",
                 detail="Each write that needs both nodes takes at least this long."
                 + ("" if is_measured_twice else " It was measured once. Confirm it with --samples 2 --interval 35s."),
                 subject=Subject("route", f"{one} <-> {other}"),
-                nodes=(one, other),
-                evidence=tuple(EvidenceEntry(name, "ROUTEZ", expected, f"{trip:g} s") for name, trip in trips.items()),
+                evidence=(EvidenceEntry(name, "ROUTEZ", expected, f"{trip:g} s") for name, trip in trips.items()),
                 remedies=(_check_network(cluster, one, other),),
                 severity=None if is_measured_twice else Severity.INFO,
             )

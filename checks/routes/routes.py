@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
-from symphony_doctor.internal_api import items_of, node_of, one_sample, require
+from symphony_doctor.internal_api import items_of, node_finding, node_of, one_sample, require
 
 from ..common.route_pools import lacks_connections, route_ends
 from ..common.route_targets import (
@@ -171,7 +171,7 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
             address = address_of(cluster, other)
             listed = ", ".join(route.address for route in values[node.name].value) or "no routes"
             never_met = _never_met(cluster, node, other)
-            yield Finding(
+            yield node_finding(
                 title=f"{node.name} has no route to {other}",
                 detail=(
                     "The configured routes do not connect all nodes, so the cluster is split."
@@ -182,8 +182,7 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
                     else f"{node.name} finds {other} only while a third node is up."
                 ),
                 subject=Subject("route", f"{node.name} -> {other}"),
-                nodes=(node.name,),
-                evidence=(EvidenceEntry(node.name, values[node.name].where, f"a route to {address or other}", listed),),
+                evidence=EvidenceEntry(node.name, values[node.name].where, f"a route to {address or other}", listed),
                 remedies=(_add_route(node.name, other, address),),
                 severity=Severity.ERROR if apart or never_met else None,
             )
@@ -194,13 +193,12 @@ def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tup
     reporting = [node for node in cluster.nodes if isinstance(node.routes, Seen)]
     is_split = not all(are_connected(one, other) for one, other in combinations(reporting, 2))
     is_split |= any(lacks_connections(cluster, pair) for pair in route_ends(cluster))
-    return Finding(
+    return node_finding(
         title=f"The nodes have no routes to each other, only to {address}",
         detail="A load balancer or a name for all nodes can lead a server to itself, and the server then stops trying. "
         + ("Connections are missing now." if is_split else "The cluster can split at any restart."),
         subject=Subject("route", address),
-        nodes=tuple(routes),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, seen.value[0].where, "a route to each other node", address)
             for node, seen in routes.items()
         ),
@@ -368,7 +366,7 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
     connects = any(are_connected(node, other) for other in cluster.nodes if other is not node)
     has_host = isinstance(config, Seen) and any(each.key == "cluster.host" for each in config.value.settings)
     key, value = ("cluster.host", "0.0.0.0") if has_host else ("cluster.listen", f"0.0.0.0:{port}")  # noqa: S104 - an advice
-    return Finding(
+    return node_finding(
         title=f"{node.name} accepts routes only from its own machine: it listens on {host}",
         detail=f"{listing(others)} cannot connect to it. "
         + (
@@ -378,9 +376,7 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
             else "The cluster does not form if other nodes listen in the same way."
         )
         + (f" The /etc/hosts of {node.name} probably gives {host} a loopback address." if is_name else ""),
-        subject=Subject("node", node.name),
-        nodes=(node.name,),
-        evidence=(EvidenceEntry(node.name, where, "an address that the other nodes can reach", f"{host}:{port}"),),
+        evidence=EvidenceEntry(node.name, where, "an address that the other nodes can reach", f"{host}:{port}"),
         remedies=(
             configure("nats.config", (node.name,), f"set {key} to {value}", key=key, operation="set", value=value),
         ),

@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     check,
     on_each,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.former_names import former_name
 from ..common.wording import listing
@@ -55,12 +55,10 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
         elif clustered and (
             seen is not None or (isinstance(node.server_name, Missing) and node.server_name.is_absence)
         ):
-            yield Finding(
+            yield node_finding(
                 title=f"{node.name} has no server_name",
                 detail="Without a name the server is a new peer of the meta group after every restart.",
-                subject=Subject("node", node.name),
-                nodes=(node.name,),
-                evidence=(EvidenceEntry(node.name, node.server_name.where, "a unique server_name", "none"),),
+                evidence=EvidenceEntry(node.name, node.server_name.where, "a unique server_name", "none"),
                 remedies=(_name_server(cluster, node.name),),
             )
     for name, nodes in sorted(by_name.items()):
@@ -75,12 +73,11 @@ def _is_id(node: Node, name: str) -> bool:
 
 
 def _duplicate(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict[str, Seen[str]]) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"{listing(nodes)} have the same server_name, {name}",
         detail="They refuse each other's routes and count as one peer in every Raft group.",
         subject=Subject("node", name),
-        nodes=nodes,
-        evidence=tuple(EvidenceEntry(node, values[node].where, "a unique name", name) for node in nodes),
+        evidence=(EvidenceEntry(node, values[node].where, "a unique name", name) for node in nodes),
         remedies=(_apart(cluster, name, nodes),),
     )
 

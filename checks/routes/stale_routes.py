@@ -15,7 +15,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import gaps_of, node_of
+from symphony_doctor.internal_api import gaps_of, node_finding, node_of
 
 from ..common.route_targets import former_address, route_port, wrong_routes
 from ..common.wording import listing, verb
@@ -54,7 +54,7 @@ def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
         nodes = tuple(entry.source for entry in entries)
         is_common = len(nodes) * 2 > cluster.size
         remove = f"remove {address} from cluster.routes"
-        yield Finding(
+        yield node_finding(
             title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to {address}, which is not a node",
             detail=(
                 "All peers of the meta group are up, and none uses this address. Keep the route only if a new node "
@@ -63,8 +63,7 @@ def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
                 else "Most nodes do not have this route, and no server of the cluster uses this address."
             ),
             subject=Subject("route", address),
-            nodes=nodes,
-            evidence=tuple(entries),
+            evidence=entries,
             remedies=(
                 # what all nodes have may be meant: that is for people to decide
                 edit("nats.config", nodes, remove, setting=SettingChange("cluster.routes", "remove", address))
@@ -88,12 +87,11 @@ def _moved(cluster: Cluster) -> Iterator[Finding]:
     for (address, moved), entries in sorted(stale.items()):
         nodes = tuple(entry.source for entry in entries)
         port = route_port(node_of(cluster, moved))
-        yield Finding(
+        yield node_finding(
             title=f"The route of {listing(nodes)} to {moved} is out of date: {address}",
             detail=f"{moved} now listens on port {port}. If {moved} restarts alone, the others cannot connect to it.",
             subject=Subject("route", address),
-            nodes=nodes,
-            evidence=tuple(entries),
+            evidence=entries,
             remedies=(
                 edit(
                     "nats.config",

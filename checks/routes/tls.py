@@ -35,7 +35,7 @@ from symphony_doctor.api import (
     is_address,
     on_each,
 )
-from symphony_doctor.internal_api import items_of, one_sample, require
+from symphony_doctor.internal_api import items_of, node_finding, one_sample, require
 
 from ..common.chains import by_issuer, chain_finding, nodes_of
 from ..common.handshakes import handshake_cause
@@ -182,14 +182,12 @@ def _untrusted(cluster: Cluster, sides: dict[str, Seen[bool]], incomplete: tuple
         own = trusts[name]
         refused = not model.accepts(own)
         refuses = not own.accepts(model)
-        yield Finding(
+        yield node_finding(
             title=f"{listing(kept)} {verb(len(kept), 'rejects', 'reject')} the route certificate of {name}"
             if refused
             else f"{name} rejects the route certificates of {listing(kept)}",
             detail=(f"{name} also rejects their certificates. " if refused and refuses else "")
             + f"The CA certificates differ. {_effect(cluster, (name,))}",
-            subject=Subject("node", name),
-            nodes=(name,),
             evidence=(
                 EvidenceEntry(name, own.certificate, _signers(model.accepted), _signers(own.signers[1:])),
                 EvidenceEntry(name, own.authorities, _signers(model.signers[1:]), _signers(own.accepted)),
@@ -221,12 +219,11 @@ def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[
         if said is not None:
             severity, words = said
             nodes = tuple(places)
-            yield Finding(
+            yield node_finding(
                 title=f"The CA certificate for routes on {listing(nodes)} {words}",
                 detail="Servers refuse all certificates that an expired CA signed. Existing routes stay open.",
                 subject=Subject("certificate", f"{authority.name} {authority.key_id}"),
-                nodes=nodes,
-                evidence=tuple(
+                evidence=(
                     EvidenceEntry(node, path, "valid for at least 30 days", f"{authority.name} {words}")
                     for node, path in places.items()
                 ),
@@ -336,12 +333,11 @@ def _out_of_time(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
             late.setdefault(certificate.digest, (certificate, said[1], {}))[2][node] = address
     for digest, (certificate, words, places) in sorted(late.items()):
         nodes = tuple(sorted(places))
-        yield Finding(
+        yield node_finding(
             title=f"The route certificate of {listing(nodes)} {words}",
             detail="Existing routes stay open, but servers refuse new ones in both directions.",
             subject=Subject("certificate", digest),
-            nodes=nodes,
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(node, address, "a valid certificate", words) for node, address in sorted(places.items())
             ),
             remedies=(renew(certificate, nodes),),
@@ -371,14 +367,13 @@ def _lacks_usage(nodes: tuple[str, ...], places: dict[str, PortCertificate], rol
         effect = f"{nodes[0]} cannot connect to the other nodes, but they can connect to it."
     else:
         effect = f"{listing(nodes)} refuse each other's routes."
-    return Finding(
+    return node_finding(
         title=f"The route {verb(len(nodes), 'certificate', 'certificates')} of {listing(nodes)} "
         f"{verb(len(nodes), 'lacks', 'lack')} the key usage {usage}",
         detail=effect
         + ("" if any(each.live for each in places.values()) else " The next start loads the certificate."),
         subject=Subject("cluster", f"route {usage}"),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, places[node].where, "serverAuth and clientAuth", f"no {usage}") for node in nodes
         ),
         remedies=(_reissue_for_routes(nodes, places),),

@@ -27,7 +27,7 @@ from symphony_doctor.api import (
     check,
     on_each,
 )
-from symphony_doctor.internal_api import one_sample, require
+from symphony_doctor.internal_api import node_finding, one_sample, require
 
 from ..common.wording import DOWN, SLOW_SERVER, listing, release_order, verb
 from ..remedies.commands import WAIT, one_by_one, probe_address
@@ -125,13 +125,12 @@ def advertised_nats_address(cluster: Cluster) -> Iterator[Finding | Gap]:
             failures.setdefault(each.address, {})[node.name] = failure
     yield from (Gap(None, each) for each in (unknown if advertised or not answers else (_NO_ADDRESS,)))
     for address, nodes in failures.items():
-        yield Finding(
+        yield node_finding(
             title=f"The NATS address for extensions, {address}, {next(iter(nodes.values()))}",
             detail=f"{listing(nodes)} {verb(len(nodes), 'advertises', 'advertise')} it. Extensions that use it "
             "cannot connect.",
             subject=Subject("setting", f"advertised NATS address {address}"),
-            nodes=tuple(nodes),
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(node, f"{answers[node].where}/api/v1/symphonyinfo", "a NATS greeting", f"{address} {why}")
                 for node, why in nodes.items()
             ),

@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     SymphonyConfig,
     check,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.wording import listing
 from ..remedies.commands import edit
@@ -56,13 +56,12 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     is_hidden = any((flag := each.value("rbac.bootstrap", bool)) and flag.value for each in found.values())
     change = "set rbac.admin_group to the OIDC group of your administrators. Your own user must be in that group"
-    yield Finding(
+    yield node_finding(
         title=f"Every user is an administrator: Symphony on {listing(found)} is in bootstrap mode",
         detail="Neither rbac.admin_group nor rbac.admin_subject is set."
         + (" rbac.bootstrap hides Symphony's own warning." if is_hidden else ""),
         subject=Subject("setting", f"{_FILE}/rbac.admin_group"),
-        nodes=tuple(found),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, _where(config, "rbac.admin_group"), "an administrator group or subject", "none")
             for node, config in found.items()
         ),
@@ -145,12 +144,11 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
             found.setdefault(doubt, []).append(node)
     for doubt, nodes in found.items():
         setting = SettingChange(doubt.key, "set" if doubt.value else "", doubt.value)
-        yield Finding(
+        yield node_finding(
             title=f"{doubt.key} on {listing(nodes)} {doubt.state}",
             detail=doubt.consequence,
             subject=Subject("setting", f"{_FILE}/{doubt.key}"),
-            nodes=tuple(nodes),
-            evidence=tuple(_entry(node, configs[node], doubt) for node in nodes),
+            evidence=(_entry(node, configs[node], doubt) for node in nodes),
             remedies=(_edit(cluster, nodes, doubt.change, setting),),
         )
 

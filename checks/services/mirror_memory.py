@@ -16,7 +16,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import one_sample
+from symphony_doctor.internal_api import node_finding, one_sample
 
 from ..common.terminating import require_staying
 from ..common.wording import IDENTITY, listing, size_setting, verb
@@ -64,13 +64,12 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
     limits = (*(each.max_memory or 0 for each in blocks.values()), *(each.value.max_memory for each in live.values()))
     size = size_setting(max(0, *limits) or _SUGGESTED)
     change = f"set max_mem, or max_memory_store, in the jetstream block to {size}"
-    yield Finding(
+    yield node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} no memory for the mirrors of users: "
         "jetstream.max_mem is 0",
         detail="Users read Symphony's state through mirrors in memory, which these servers cannot hold.",
         subject=Subject("setting", "nats.config/jetstream.max_mem"),
-        nodes=tuple(nodes),
-        evidence=tuple(EvidenceEntry(node, places[node], "a memory limit above 0", "0") for node in nodes),
+        evidence=(EvidenceEntry(node, places[node], "a memory limit above 0", "0") for node in nodes),
         remedies=(
             restart(nodes, "nats.config has a limit now, which the server reads at its start")
             if corrected == nodes

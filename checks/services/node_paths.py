@@ -27,6 +27,7 @@ from symphony_doctor.api import (
     check,
     is_address,
 )
+from symphony_doctor.internal_api import node_finding
 
 from ..common.wording import listing, verb
 from ..remedies.commands import edit
@@ -72,12 +73,11 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
     if refused:
         origin = next(iter(refused.values())).origin
         change = f"add {origin} to allowed_origins of websocket, and remove same_origin if it is set"
-        yield Finding(
+        yield node_finding(
             title=f"{listing(refused)} {verb(len(refused), 'refuses', 'refuse')} WebSockets from pages of {origin}",
             detail="The user interface loads but does not connect.",
             subject=Subject("setting", "nats.config/websocket.allowed_origins"),
-            nodes=tuple(refused),
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(name, f"{each.url}, stage {each.stage}", "HTTP 101", "HTTP 403")
                 for name, each in refused.items()
             ),
@@ -93,13 +93,12 @@ def _demands_certificate(paths: list[ClientPath], public: list[ClientPath]) -> F
     nodes = tuple(each.node for each in paths)
     is_certain = any(not each.is_unreachable for each in public)
     change = "remove verify and verify_and_map from the tls block of websocket"
-    return Finding(
+    return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'demands', 'demand')} a client certificate on the WebSocket port",
         detail="Browsers have none, so the user interface does not connect."
         + ("" if is_certain else " If a load balancer presents one, use --url to try it."),
         subject=Subject("setting", "nats.config/websocket.tls.verify"),
-        nodes=nodes,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(each.node, f"{each.url}, stage {Stage.TLS}", "HTTP 101", "certificate required")
             for each in paths
         ),
@@ -151,12 +150,10 @@ def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
         if path is not None and symptom:
             address = path.url.partition("://")[2]
             change = "set client_advertise to an address at which clients reach this node, or remove it"
-            yield Finding(
+            yield node_finding(
                 title=f"{node.name} advertises {address} to clients, which {symptom}",
                 detail=f"Clients that lose their server cannot reconnect to {node.name} at this address.",
-                subject=Subject("node", node.name),
-                nodes=(node.name,),
-                evidence=(EvidenceEntry(node.name, f"connect_urls, stage {path.stage}", "a greeting", symptom),),
+                evidence=EvidenceEntry(node.name, f"connect_urls, stage {path.stage}", "a greeting", symptom),
                 remedies=(edit("nats.config", (node.name,), change, setting=SettingChange("client_advertise")),),
             )
         elif path is not None and path.failure is not None:

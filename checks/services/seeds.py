@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.wording import listing
 
@@ -62,12 +62,11 @@ def seeds_readable(cluster: Cluster) -> Iterator[Finding | Gap]:
     # no option of the doctor would supply these, so they are not gaps of a node
     yield from (Gap(None, each) for each in dict.fromkeys(unknown.values()))
     if found:
-        yield Finding(
+        yield node_finding(
             title=f"Every user of the host can read the seeds in symphony.config on {listing(found)}",
             detail="With these seeds, anybody can issue credentials for the cluster.",
             subject=Subject("file", "symphony.config"),
-            nodes=tuple(found),
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(node, each.path, "no access for other users", f"mode {each.mode:04o}")
                 for node, each in found.items()
             ),

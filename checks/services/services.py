@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     plural,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import one_sample, require
+from symphony_doctor.internal_api import node_finding, one_sample, require
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, listing, verb
@@ -102,13 +102,11 @@ def _pings(ui: Ui) -> bool:
 
 
 def _refused(node: Node, seen: Seen[Ui]) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"The UI port of {node.name} refuses connections",
         detail=f"Nothing listens on {seen.value.address}. The NATS server of the node is "
         f"{'down' if node.is_down else 'up'}.",
-        subject=Subject("node", node.name),
-        nodes=(node.name,),
-        evidence=(EvidenceEntry(node.name, seen.where, "a response to /api/v1/ping", "connection refused"),),
+        evidence=EvidenceEntry(node.name, seen.where, "a response to /api/v1/ping", "connection refused"),
         # to start what runs does nothing
         remedies=(restart((node.name,), "its server is up, but its UI is not") if node.is_up else start((node.name,)),),
     )
@@ -133,18 +131,14 @@ def _unhealthy(node: Node, seen: Seen[Ui], bad: list[UiAnswer]) -> Finding:
             ReadLog(200),
         ),
     )
-    return Finding(
+    return node_finding(
         title=title,
         detail=(
             "The instance is up, but a component that it needs is not."
             if pings
             else "Users that the load balancer sends to this node get an error."
         ),
-        subject=Subject("node", node.name),
-        nodes=(node.name,),
-        evidence=tuple(
-            EvidenceEntry(node.name, f"{seen.value.address}{each.path}", "200", _actual(each)) for each in bad
-        ),
+        evidence=(EvidenceEntry(node.name, f"{seen.value.address}{each.path}", "200", _actual(each)) for each in bad),
         remedies=(restart((node.name,), "its components then connect again"), inspection)
         if pings
         else (inspection, restart((node.name,), "do this if the log shows no other cause")),
@@ -191,13 +185,12 @@ def ui_origin_refused(
     }
     if refused:
         change = "add the address that users open, such as https://HOST, to allowed_origins of websocket"
-        yield Finding(
+        yield node_finding(
             title=f"{listing(refused)} {verb(len(refused), 'refuses', 'refuse')} browsers: "
             "the address of their page is not allowed",
             detail="For these users, the user interface loads but does not connect.",
             subject=Subject("setting", "nats.config/websocket.allowed_origins"),
-            nodes=tuple(refused),
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(node, event.where, "a WebSocket connection", event.text)
                 for node, event in refused.items()
             ),

@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import by_key, reported_at, retention, timing
+from symphony_doctor.internal_api import by_key, node_finding, reported_at, retention, timing
 
 from ..common.consumers import (
     UNUSABLE,
@@ -283,14 +283,13 @@ def consumer_ahead(cluster: Cluster) -> Iterator[Finding | Gap]:
         consumer, position = each.consumer, each.delivery.sequence
         if min(position, before.get(consumer_key(consumer), position)) <= last:
             continue
-        yield Finding(
+        yield node_finding(
             title=f"Consumer {consumer.name} is ahead of stream {consumer.stream} "
             f"by {plural(position - last, 'message')}",
             detail=f"It is at sequence {position}, and the stream ends at {last}. It will skip the next "
             f"{plural(position - last, 'message')}, and may have skipped some already.",
             subject=consumer_subject(consumer),
-            nodes=(each.node,),
-            evidence=(EvidenceEntry(each.node, "JSZ", f"a delivered sequence of at most {last}", str(position)),),
+            evidence=EvidenceEntry(each.node, "JSZ", f"a delivered sequence of at most {last}", str(position)),
             remedies=tuple(deliver_again(cluster, each)),
         )
 
@@ -405,18 +404,15 @@ def _removed(
     kept = [each for each in mirrors if each.state and each.state.messages and each.state.first_sequence <= last]
     count, bound = max(0, last - first + 1) + skipped, "up to " if not is_exact else "at least " if skipped else ""
     what = "keeps removing messages that are waiting" if skipped else f"removed the sequences {first} to {last}"
-    return Finding(
+    return node_finding(
         title=f"Stream {stream.name} removed {bound}{plural(count, 'message')} "
         f"before consumer {consumer.name} delivered {verb(count, 'it', 'them')}",
         detail=f"Its limit {key} of {shown} {what}, so the client has lost them. "
         f"{plural(consumer.waiting, 'message')} {verb(consumer.waiting, 'is', 'are')} still waiting.",
         subject=consumer_subject(consumer),
-        nodes=(reader.node,),
-        evidence=(
-            EvidenceEntry(reader.node, "JSZ", "a delivery for each sequence", f"{skipped:,} passed without one")
-            if skipped
-            else EvidenceEntry(reader.node, "JSZ", f"a first sequence of at most {first}", str(last + 1)),
-        ),
+        evidence=EvidenceEntry(reader.node, "JSZ", "a delivery for each sequence", f"{skipped:,} passed without one")
+        if skipped
+        else EvidenceEntry(reader.node, "JSZ", f"a first sequence of at most {first}", str(last + 1)),
         remedies=(
             Remedy(
                 f"Double {key}, so that the waiting messages stay. Then start the client, or add workers. {login}",

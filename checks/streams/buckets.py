@@ -24,6 +24,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
+from symphony_doctor.internal_api import node_finding
 
 from ..common.wording import AT_RISK, account_words
 from ..remedies.commands import restart_commands
@@ -95,7 +96,7 @@ def _buckets_missing(cluster: Cluster, subject: Subject, what: str, values: Mapp
     nodes = tuple(sorted(values))
     key = cluster.symphony_account
     account = f"account {account_words(cluster, key)}" if key else "the Symphony account"
-    return Finding(
+    return node_finding(
         title=f"{what} exist",
         detail=(
             f"Symphony needs it in {account}. Its data was lost, or Symphony never had a quorum to create it."
@@ -103,8 +104,7 @@ def _buckets_missing(cluster: Cluster, subject: Subject, what: str, values: Mapp
             else f"Symphony needs seven system buckets in {account}: {', '.join(SYSTEM_BUCKETS)}."
         ),
         subject=subject,
-        nodes=nodes,
-        evidence=tuple(EvidenceEntry(node, values[node].where, subject.name, "missing") for node in nodes),
+        evidence=(EvidenceEntry(node, values[node].where, subject.name, "missing") for node in nodes),
         remedies=_remedies(cluster, nodes[0], (subject.name,) if subject.kind == "stream" else SYSTEM_BUCKETS),
     )
 

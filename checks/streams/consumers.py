@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     peer_id,
     plural,
 )
-from symphony_doctor.internal_api import reported_at
+from symphony_doctor.internal_api import node_finding, reported_at
 
 from ..common.clocks import electing, is_young
 from ..common.consumers import (
@@ -91,20 +91,17 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
         is_still = before is not None and each.limit >= least_limit and _position(before) == _position(each)
         if idle < idle_seconds and not is_still:
             continue
-        yield Finding(
+        yield node_finding(
             title=f"Consumer {each.name} of stream {each.stream} is stalled: {each.unacknowledged} of "
             f"{each.limit} messages are unacknowledged",
             detail=f"{plural(each.waiting, 'message')} {'is' if each.waiting == 1 else 'are'} waiting. The client has "
             f"not acknowledged any message for {duration(idle)}.",
             subject=consumer_subject(each),
-            nodes=(node,),
-            evidence=(
-                EvidenceEntry(
-                    node,
-                    "JSZ",
-                    f"fewer unacknowledged messages than max_ack_pending {each.limit}",
-                    str(each.unacknowledged),
-                ),
+            evidence=EvidenceEntry(
+                node,
+                "JSZ",
+                f"fewer unacknowledged messages than max_ack_pending {each.limit}",
+                str(each.unacknowledged),
             ),
             remedies=(
                 Remedy(
@@ -312,12 +309,11 @@ def messages_redelivered(
 
 
 def _repeats(cluster: Cluster, node: str, consumer: Consumer, count: int, detail: str) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"Consumer {consumer.name} of stream {consumer.stream} redelivered {plural(count, 'time')}",
         detail=detail,
         subject=consumer_subject(consumer),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, "JSZ", "each message is delivered once", f"{count} repetitions"),),
+        evidence=EvidenceEntry(node, "JSZ", "each message is delivered once", f"{count} repetitions"),
         remedies=(
             Remedy(
                 "Check the log of the client, and increase ack_wait if it needs more time for a message. Use "

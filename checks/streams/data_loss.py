@@ -39,7 +39,17 @@ from symphony_doctor.api import (
     plural,
     will_be_clustered,
 )
-from symphony_doctor.internal_api import held_by, items_of, meta_leader, node_of, one_sample, require, retention, timing
+from symphony_doctor.internal_api import (
+    held_by,
+    items_of,
+    meta_leader,
+    node_finding,
+    node_of,
+    one_sample,
+    require,
+    retention,
+    timing,
+)
 
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.backups import adopt, back_up_and_restore
@@ -444,14 +454,13 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     names = tuple(sorted(changes))
     places = tuple(dict.fromkeys(used for used, _ in changes.values()))
-    yield Finding(
+    yield node_finding(
         title=f"{listing(names)} will start with a different store: store_dir was changed or replaced",
         detail=f"{verb(len(names), 'Its', 'Their')} streams are in {listing(places)}, and the "
         f"{verb(len(names), 'server', 'servers')} would not load them. "
         f"Do not restart {listing(names)} before you move the {verb(len(places), 'directory', 'directories')}.",
         subject=Subject("setting", "jetstream.store_dir"),
-        nodes=names,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(name, node.nats_config.where, changes[name][0], changes[name][1])
             for name in names
             if (node := cluster.node(name)) is not None
@@ -754,13 +763,11 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
         served = {StreamKey(each.account, each.config.name) for each in server.value.streams}
         idle = tuple(sorted(stored_replicas((node,)).keys() - served))
         if idle:
-            yield Finding(
+            yield node_finding(
                 title=f"{node.name} runs without its cluster, and does not serve "
                 f"{plural(len(idle), 'replicated stream')}",
                 detail=f"{_names(idle)} {verb(len(idle), 'is', 'are')} still on its disk. Do not create streams on "
                 f"{node.name}: the server deletes them within 30 s after it joins the cluster again.",
-                subject=Subject("node", node.name),
-                nodes=(node.name,),
                 evidence=_evidence(node.name, directories.where, "served by the cluster", idle),
                 remedies=(rejoin(node),),
             )

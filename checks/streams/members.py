@@ -16,7 +16,6 @@ from symphony_doctor.api import (
     Seen,
     Severity,
     Stream,
-    Subject,
     Verdict,
     Wait,
     check,
@@ -25,7 +24,7 @@ from symphony_doctor.api import (
     preflight_scaling,
     quorum_of,
 )
-from symphony_doctor.internal_api import gaps_of, is_new, reported_at
+from symphony_doctor.internal_api import gaps_of, is_new, node_finding, reported_at
 
 from ..common.streams import subject_of
 from ..common.wording import DIVIDED, DOWN, ISOLATED, listing, verb
@@ -97,16 +96,12 @@ def _lacks_members(cluster: Cluster, stream: Stream) -> bool:
 
 def _outside(node: Node, size: int, streams: list[Stream]) -> Finding:
     names = listing(each.name for each in streams)
-    return Finding(
+    return node_finding(
         title=f"{node.name} is running but is not a peer of the meta group",
         detail="It was removed as a peer and stores no streams."
         + (f" {names} {verb(len(streams), 'is', 'are')} missing a replica." if streams else ""),
-        subject=Subject("node", node.name),
-        nodes=(node.name,),
-        evidence=(
-            EvidenceEntry(
-                node.name, "JSZ, meta_cluster", "a peer of the meta group", f"not one of its {plural(size, 'peer')}"
-            ),
+        evidence=EvidenceEntry(
+            node.name, "JSZ, meta_cluster", "a peer of the meta group", f"not one of its {plural(size, 'peer')}"
         ),
         remedies=(Remedy(f"Wait 5 minutes until the meta leader adds {node.name} again", (_WAIT_FOR_PEERS,)),),
     )

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import require, timing
+from symphony_doctor.internal_api import node_finding, require, timing
 
 from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
@@ -170,7 +170,7 @@ def _try_packets(cluster: Cluster, name: str) -> Iterator[Remedy]:
 def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Finding:
     """Report a new cluster that waits for peers which do not exist."""
     surplus = _with_surplus_routes(cluster)
-    return Finding(
+    return node_finding(
         title=f"The meta group waits for {quorum_of(cluster).size} peers, but the cluster has "
         f"{plural(cluster.size, 'node')}",
         detail="At its first start, a server expects a peer for each route in nats.config. "
@@ -180,7 +180,6 @@ def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Find
             else "There were more routes then."
         ),
         subject=_META_LEADER,
-        nodes=tuple(entry.source for entry in evidence),
         evidence=evidence,
         remedies=(form_again(cluster.nodes),),
     )

@@ -20,7 +20,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import node_finding, require
 
 from ..common.clocks import last_start
 from ..common.ongoing_complaints import recent_events
@@ -69,12 +69,11 @@ def meta_leader_unstable(
     }
     if found:
         most = max(found.values(), key=lambda each: each.count)
-        yield Finding(
+        yield node_finding(
             title=f"The meta group elected {most.count} leaders in {minute_words(most.lasted or 0.0)}",
             detail="The leader does not respond in time. During each election, streams cannot be created or changed.",
             subject=Subject("cluster", "meta leader"),
-            nodes=tuple(found),
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(node, event.where, "a leader that stays", event.text) for node, event in found.items()
             ),
             remedies=(

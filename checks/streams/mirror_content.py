@@ -22,7 +22,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import gaps_of, reported_at, retention, timing
+from symphony_doctor.internal_api import gaps_of, node_finding, reported_at, retention, timing
 
 from ..common.clocks import is_young
 from ..common.ongoing_complaints import duration
@@ -173,12 +173,11 @@ class _Comparison:
         node = self._nodes.get(own.leader)
         nodes = (node.name,) if node is not None else tuple(sorted(link.stream.listed_by))
         kind = "Mirror" if link.is_mirror else "Stream"
-        return Finding(
+        return node_finding(
             title=f"{kind} {link.stream.name} of {account_words(self._cluster, own.account)} {what}",
             detail=detail,
             subject=subject_of(link.stream),
-            nodes=nodes,
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(each, "JSZ", f"as {link.origin.name}: {_content(origin)}", _content(own))
                 for each in nodes
             ),

@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import gaps_of, read_at, require, retention
+from symphony_doctor.internal_api import gaps_of, node_finding, read_at, require, retention
 
 from ..common.origins import DISCONNECTED, Link, Links, is_replaced
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
@@ -118,25 +118,23 @@ def _outlived(cluster: Cluster, stream: Stream, node: str, origin: Stream) -> Fi
     counts = [plural(each.state.messages if each.state else 0, "message") for each in (stream, origin)]
     # a replica in memory is filled again from the other replicas
     is_volatile = not stream.config.is_file and stream.config.num_replicas == 1
-    return Finding(
+    return node_finding(
         title=f"Stream {stream.name} of {account} mirrors messages of a deleted stream",
         detail=f"{origin.name} was deleted and created again, but the mirror still has old messages. It has "
         f"{counts[0]}, and the new origin has {counts[1]}.",
         subject=Subject("stream", stream.name, stream.account),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, "JSZ", f"no message older than {origin.name}", "older messages"),),
+        evidence=EvidenceEntry(node, "JSZ", f"no message older than {origin.name}", "older messages"),
         remedies=(*((_copy_again(node),) if is_volatile else ()), copy_again(cluster, stream, origin)),
     )
 
 
 def _without_origin(cluster: Cluster, stream: Stream, node: str, origin: str) -> Finding:
     account = account_words(cluster, stream.account)
-    return Finding(
+    return node_finding(
         title=f"{stream.name} of {account} mirrors {origin}, which does not exist",
         detail="It receives no new messages.",
         subject=Subject("stream", stream.name, stream.account),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, "JSZ", f"a stream {origin}", "no server lists it"),),
+        evidence=EvidenceEntry(node, "JSZ", f"a stream {origin}", "no server lists it"),
         remedies=(
             Remedy(
                 f"Create {origin} or restore it from a backup. If it was deleted on purpose, delete {stream.name} as "
@@ -247,13 +245,12 @@ def _finding(
     is_stalled = (
         link is not None and link.origin.by_leader and stream.config.num_replicas > 1 and not faults[first].is_lag
     )
-    return Finding(
+    return node_finding(
         title=f"Stream {stream.name} of {account_words(cluster, stream.account)} is out of sync with {first}: "
         f"{faults[first].text}",
         detail=f"Clients read outdated data from it, or none.{'' if faults[first].is_lag else _missing(link)}",
         subject=Subject("stream", stream.name, stream.account),
-        nodes=(node,),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(node, f"JSZ, {kind} {name}", "connected, no error, no lag", fault.text)
             for name, fault in sorted(faults.items())
         ),

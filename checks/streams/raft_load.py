@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     check,
     size_words,
 )
-from symphony_doctor.internal_api import node_of, reported_streams, require
+from symphony_doctor.internal_api import node_finding, node_of, reported_streams, require
 
 from ..common.wording import DOWN, SLOW_SERVER, STORE_OUTDATED, listing, verb
 from ..remedies.commands import REPORT_JETSTREAM, read_log
@@ -79,38 +79,32 @@ def raft_overloaded(
 
 def _too_many(groups: dict[str, int], most: int) -> Finding:
     count = len(groups)
-    return Finding(
+    return node_finding(
         title=f"{listing(groups)} {verb(count, 'has', 'have up to')} {max(groups.values()):,} Raft groups",
         detail="Each replicated stream and consumer is one. After a restart, all of them elect leaders at once.",
         subject=Subject("cluster", "Raft groups"),
-        nodes=tuple(groups),
-        evidence=tuple(EvidenceEntry(node, "VARZ", f"at most {most:,}", f"{each:,}") for node, each in groups.items()),
+        evidence=(EvidenceEntry(node, "VARZ", f"at most {most:,}", f"{each:,}") for node, each in groups.items()),
         remedies=(_FIND_CONSUMERS,),
     )
 
 
 def _slow_snapshot(seconds: dict[str, float], most: float) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"The last meta snapshot took {max(seconds.values()):.1f} s on {listing(seconds)}",
         detail="Requests that create or change streams and consumers wait meanwhile, and clients time out.",
         subject=Subject("cluster", "meta snapshot"),
-        nodes=tuple(seconds),
-        evidence=tuple(
-            EvidenceEntry(node, "JSZ", f"at most {most:g} s", f"{each:g} s") for node, each in seconds.items()
-        ),
+        evidence=(EvidenceEntry(node, "JSZ", f"at most {most:g} s", f"{each:g} s") for node, each in seconds.items()),
         remedies=(_FIND_CONSUMERS,),
     )
 
 
 def _large_logs(cluster: Cluster, node: str, logs: list[RaftLog], most: int) -> Finding:
     largest = max(logs, key=lambda each: each.stored_bytes)
-    return Finding(
+    return node_finding(
         title=f"The Raft log of {_owner(cluster, node, largest)} on {node} has grown to "
         f"{size_words(largest.stored_bytes, is_short=True)}",
         detail="The server does not compact it. It fills the disk, and makes the next start slow.",
-        subject=Subject("node", node),
-        nodes=(node,),
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(
                 node, each.group, f"at most {most:,} bytes", f"{each.stored_bytes:,} bytes in {each.entries:,} entries"
             )

@@ -28,7 +28,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import gaps_of, require, retention
+from symphony_doctor.internal_api import gaps_of, node_finding, require, retention
 
 from ..common.streams import largest_reservations
 from ..common.wording import account_words
@@ -148,7 +148,7 @@ def _limits(cluster: Cluster, node: str, seen: Seen[JetStream], most: float, ful
         largest = _largest(cluster, held, stored) if what == "stored" else ""
         change = f"raise {name} in the jetstream block to the same value as on all other nodes"
         raising = edit("nats.config", (node,), change)
-        yield Finding(
+        yield node_finding(
             title=f"JetStream on {node} is at {percent:.0f} % of {name}: {size_words(used)} {what} of "
             f"{size_words(limit)}",
             detail=f"At {name}, the server refuses new data and new replicas."
@@ -162,8 +162,7 @@ def _limits(cluster: Cluster, node: str, seen: Seen[JetStream], most: float, ful
             subject=Subject("node", node)
             if what == "stored" and percent >= _REACHED
             else Subject("setting", f"jetstream.{name} of {node}"),
-            nodes=(node,),
-            evidence=(EvidenceEntry(node, seen.where, f"less than {most:g} % of {name}", f"{percent:.0f} % {what}"),),
+            evidence=EvidenceEntry(node, seen.where, f"less than {most:g} % of {name}", f"{percent:.0f} % {what}"),
             remedies=(raising, _LIMIT_STREAM) if largest else (_FIND_LARGEST, raising),
             severity=_severity(percent, full) if what == "stored" else None,
             decision=f"Decide whether to raise {name} on all nodes or to delete "
@@ -193,14 +192,13 @@ def _accounts(cluster: Cluster, most: float, full: float) -> Iterator[Finding]:
             continue
         kind = "disk" if is_file else "memory"
         largest = _largest(cluster, states[account, is_file], stored, all_replicas=True)
-        yield Finding(
+        yield node_finding(
             title=f"Account {account_words(cluster, account)} is at {percent:.0f} % of its {kind} limit: "
             f"{size_words(stored)} of {size_words(limit)}",
             detail="At the limit in its JWT, the servers refuse all writes of the account, even with free space."
             + largest,
             subject=Subject("account", account),
-            nodes=tuple(sorted(used)),
-            evidence=tuple(
+            evidence=(
                 EvidenceEntry(
                     leader, "JSZ", f"less than {most:g} % of {limit} in total", f"{size}, all replicas together"
                 )
@@ -228,12 +226,11 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
         # `kv edit` would reset max_msgs, so it is never used for a bucket that has it
         option = "--max-bytes" if key == "max_bytes" else "--max-msgs"
         change = edit_stream(stream.name, stream.config, option, 2 * limit, bucket_option="--max-bucket-size")
-        yield Finding(
+        yield node_finding(
             title=f"Stream {stream.name} is at {percent:.0f} % of its {key}: {amount} of {of}",
             detail="At the limit, the stream refuses new messages.",
             subject=Subject("stream", stream.name, stream.account),
-            nodes=(state.leader,),
-            evidence=(EvidenceEntry(state.leader, "JSZ", f"less than {most:g} % of {key} {limit}", f"{used}"),),
+            evidence=EvidenceEntry(state.leader, "JSZ", f"less than {most:g} % of {key} {limit}", f"{used}"),
             remedies=(
                 Remedy(
                     "Raise the limit or remove data that is not needed, with credentials of account "
@@ -248,12 +245,11 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
 
 def _disk(node: str, path: str, disk: Disk, full: float, largest: str) -> Finding:
     free, percent = disk.free, disk.used_percent
-    return Finding(
+    return node_finding(
         title=f"The storage disk of {node} is {percent:.0f} % full: {size_words(free)} left",
         detail=f"If the disk is full, the server disables JetStream until it restarts.{largest}",
         subject=Subject("file", f"{node}/storage"),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"),),
+        evidence=EvidenceEntry(node, path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"),
         remedies=(
             Remedy(
                 f"Free disk space on {node}. These commands show what uses it",
@@ -275,13 +271,12 @@ _FILES_OF_A_STREAM = 100
 
 def _files(node: str, path: str, disk: Disk, full: float) -> Finding:
     left = plural(disk.free_files, "free inode") if disk.free_files else "no free inodes"
-    return Finding(
+    return node_finding(
         title=f"The storage disk of {node} has {left}",
         detail="Each new file needs an inode. Without one, no bucket can be created, "
         f"although {size_words(disk.free)} are free.",
         subject=Subject("file", f"{node}/storage"),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, path, "free inodes", f"{disk.free_files} of {disk.files}"),),
+        evidence=EvidenceEntry(node, path, "free inodes", f"{disk.free_files} of {disk.files}"),
         remedies=(
             Remedy(
                 f"Delete files that are not needed on {node}. These commands show where the most files are",

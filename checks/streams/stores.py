@@ -34,7 +34,7 @@ from symphony_doctor.api import (
     on_each,
     store_reason,
 )
-from symphony_doctor.internal_api import items_of, one_sample, reported_streams, require
+from symphony_doctor.internal_api import items_of, node_finding, one_sample, reported_streams, require
 
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, RESTART, open_file, together
@@ -109,7 +109,7 @@ def _failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[EvidenceEn
 
 def _cannot_use(node: Node, reason: FatalReason, entries: list[EvidenceEntry]) -> Finding:
     step, commands = preparation(node, FatalLine(reason, entries[-1].actual, entries[-1].where, None))
-    return Finding(
+    return node_finding(
         title=f"{node.name} cannot use its JetStream store: {_WORDS[reason]}",
         detail="Replicas that the server failed to write stay disabled until it restarts.",
         subject=(
@@ -117,8 +117,7 @@ def _cannot_use(node: Node, reason: FatalReason, entries: list[EvidenceEntry]) -
             if reason is FatalReason.OPEN_FILES
             else Subject("node", node.name)
         ),
-        nodes=(node.name,),
-        evidence=tuple(entries[:10]),
+        evidence=entries[:10],
         remedies=(
             Remedy(
                 f"{step}. Then restart Symphony there",
@@ -158,12 +157,10 @@ def _too_old(cluster: Cluster, node: Node, streams: dict[StreamKey, EvidenceEntr
     version = f" {node.version.value}" if isinstance(node.version, Seen) else ""
     names = listing(dict.fromkeys(key.name for key in sorted(streams)))
     newest = _newest(each.version.value for each in cluster.nodes if isinstance(each.version, Seen))
-    return Finding(
+    return node_finding(
         title=f"NATS{version} on {node.name} is too old for {names}",
         detail=f"{names} {verb(len(streams), 'uses a feature', 'use features')} of a newer version. "
         f"{node.name} has no replica until it is upgraded.",
-        subject=Subject("node", node.name),
-        nodes=(node.name,),
         evidence=tuple(streams.values())[:10],
         remedies=(
             Remedy(
@@ -229,13 +226,12 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
         # the node whose directory it is keeps it
         outside = [node for node in sharing if not path.startswith(f"{node.directory}/")]
         guests = outside if len(outside) < len(sharing) else sharing[1:]
-        yield Finding(
+        yield node_finding(
             title=f"{listing(names)} use the same store directory",
             detail=f"Their servers overwrite each other's data in {path}. Stop {listing(node.name for node in guests)} "
             "now.",
             subject=Subject("setting", "jetstream.store_dir"),
-            nodes=names,
-            evidence=tuple(EvidenceEntry(name, stores[name].where, "a separate directory", path) for name in names),
+            evidence=(EvidenceEntry(name, stores[name].where, "a separate directory", path) for name in names),
             remedies=together(
                 *(use_own_store(node, _lasting(node)) for node in guests if len(guests) < cluster.majority)
             ),
@@ -276,15 +272,12 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     names = tuple(sorted(places))
     mounts = dict.fromkeys(places[name][0] for name in names)
-    yield Finding(
+    yield node_finding(
         title=f"{listing(names)} {verb(len(names), 'stores its', 'store their')} data on the wrong disk: "
         f"{listing(mounts)} {verb(len(mounts), 'is', 'are')} not mounted",
         detail="The former data is on the disk that is not mounted. Do not create streams again.",
         subject=Subject("cluster", "mounts"),
-        nodes=names,
-        evidence=tuple(
-            EvidenceEntry(name, "/etc/fstab", f"a disk on {places[name][0]}", "not mounted") for name in names
-        ),
+        evidence=(EvidenceEntry(name, "/etc/fstab", f"a disk on {places[name][0]}", "not mounted") for name in names),
         remedies=(mount_volume(cluster, places),),
         severity=Severity.CRITICAL if len(names) >= cluster.majority else None,
     )
@@ -314,14 +307,13 @@ def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     names = tuple(mounts)
     places = listing(dict.fromkeys(mounts.values()))
-    yield Finding(
+    yield node_finding(
         title=f"{listing(names)} will start without {verb(len(names), 'its', 'their')} data after a reboot: {places} "
         f"{verb(len({*mounts.values()}), 'is', 'are')} not in /etc/fstab",
         detail="The disk with the store was mounted by hand. After a reboot, the server creates an empty store on "
         "another disk.",
         subject=Subject("cluster", "/etc/fstab"),
-        nodes=names,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(name, "/etc/fstab", f"a line for {mount}", "no such line") for name, mount in mounts.items()
         ),
         remedies=(
@@ -379,12 +371,11 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not found:
         return
     names = tuple(sorted(found))
-    yield Finding(
+    yield node_finding(
         title=f"{listing(names)} {verb(len(names), 'stores', 'store')} all data in a temporary directory",
         detail=f"A reboot deletes {listing(dict.fromkeys(used for used, _ in found.values()))}.",
         subject=Subject("setting", "jetstream.store_dir"),
-        nodes=names,
-        evidence=tuple(
+        evidence=(
             EvidenceEntry(name, where, "store_dir in a permanent directory", used)
             for name, (used, where) in sorted(found.items())
         ),

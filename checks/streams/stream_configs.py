@@ -28,7 +28,7 @@ from symphony_doctor.api import (
     preflight_scaling,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import gaps_of, require
+from symphony_doctor.internal_api import gaps_of, node_finding, require
 
 from ..common.wording import DIVIDED, DOWN, ISOLATED, LESS_REDUNDANT, UNCHANGEABLE, listing
 from ..remedies.commands import LIST_SERVERS, restart
@@ -134,12 +134,11 @@ def _doubtful(values: _Directories, streams: dict[_Key, Stream]) -> dict[_Key, d
 
 
 def _broken(node: str, path: str, directory: StreamDirectory) -> Finding:
-    return Finding(
+    return node_finding(
         title=f"meta.inf of stream {directory.name} is damaged on {node}",
         detail="At its next start, the server ignores this replica because it cannot read its configuration.",
         subject=Subject("stream", directory.name, directory.account),
-        nodes=(node,),
-        evidence=(EvidenceEntry(node, path, "the stream's configuration", directory.flaw or "unreadable"),),
+        evidence=EvidenceEntry(node, path, "the stream's configuration", directory.flaw or "unreadable"),
         remedies=(
             restart((node,), "if the other nodes are up, it copies the stream from its leader and rewrites the file"),
         ),

@@ -19,7 +19,7 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import gaps_of, is_new, meta_leader, reported_at
+from symphony_doctor.internal_api import gaps_of, is_new, meta_leader, node_finding, reported_at
 
 from ..common.clocks import electing
 from ..common.samples import seconds_between
@@ -89,12 +89,11 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     for stream in leaderless if not young else ():
         nodes = tuple(sorted(stream.listed_by or stream.assigned))
         where = "JSZ" if stream.listed_by else "STREAM.LIST"
-        yield Finding(
+        yield node_finding(
             title=f"Stream {stream.name} has no leader",
             detail="The servers refuse writes until a majority of its replicas is up and connected.",
             subject=subject_of(stream),
-            nodes=nodes,
-            evidence=tuple(EvidenceEntry(node, where, "a leader", "none") for node in nodes),
+            evidence=(EvidenceEntry(node, where, "a leader", "none") for node in nodes),
             remedies=(
                 Remedy(
                     "Find the nodes that are down and start them",

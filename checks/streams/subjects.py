@@ -22,7 +22,7 @@ from symphony_doctor.api import (
     check,
     plural,
 )
-from symphony_doctor.internal_api import require, retention
+from symphony_doctor.internal_api import node_finding, require, retention
 
 from ..common.consumers import Reader, consumer_info, consumer_subject, deliveries, delivery_gaps
 from ..common.origins import Link, Links
@@ -185,12 +185,11 @@ def _mismatch(filters: Sequence[str], stream: Stream, subjects: Sequence[str]) -
 
 def _of_consumer(cluster: Cluster, reader: Reader, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
     consumer = reader.consumer
-    return Finding(
+    return node_finding(
         title=f"Consumer {consumer.name} filters {listing(filters, 2)}, which stream {consumer.stream} does not store",
         detail=_mismatch(filters, reader.stream, subjects),
         subject=consumer_subject(consumer),
-        nodes=(reader.node,),
-        evidence=(EvidenceEntry(reader.node, "JSZ", f"a filter within {listing(subjects)}", listing(filters)),),
+        evidence=EvidenceEntry(reader.node, "JSZ", f"a filter within {listing(subjects)}", listing(filters)),
         remedies=(
             Remedy(
                 "Correct the filter in the client, and create the consumer again so that it delivers the earlier "
