@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Node, Seen, known
+from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Missing, Node, Seen, known
 from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.model import retention, timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
@@ -43,6 +43,16 @@ def gaps_of(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:
         yield from require(cluster, attrgetter(kind))
 
 
+def gaps_in(node: str | None, *evidence: Evidence[object]) -> list[Gap]:
+    """Return a gap for each of these values that is unknown, as opposed to absent."""
+    return [Gap(node, each) for each in evidence if isinstance(each, Missing) and not each.is_absence]
+
+
+def is_absent(evidence: Evidence[object]) -> bool:
+    """Tell whether a value is known not to exist."""
+    return isinstance(evidence, Missing) and evidence.is_absence
+
+
 def node_finding(
     *,
     title: str,
@@ -73,8 +83,10 @@ __all__ = [
     "ALL_INTERFACES",
     "DEFAULT_UI_PORT",
     "by_key",
+    "gaps_in",
     "gaps_of",
     "held_by",
+    "is_absent",
     "is_new",
     "is_refused_login",
     "items_of",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from msgspec import Struct
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -37,7 +39,7 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import items_of, node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import by_key, items_of, node_finding, node_of, one_sample, require
 
 from ..common.trust import account_flaw, validity
 from ..common.wording import AT_RISK, DIVIDED, account_words, listing, short_key, token_words, verb
@@ -158,10 +160,7 @@ class _Streams(Struct, frozen=True):
 
 def _streams_of(cluster: Cluster) -> _Streams:
     """Read them once for all accounts."""
-    held: dict[str, set[StreamKey]] = {}
-    for node in cluster.nodes:
-        for key in held_streams(node):
-            held.setdefault(key.account, set()).add(key)
+    held = by_key((key.account, key) for node in cluster.nodes for key in held_streams(node))
     stores = [node.store.value for node in cluster.nodes if isinstance(node.store, Seen)]
     return _Streams(
         held={account: frozenset(keys) for account, keys in held.items()},
@@ -277,11 +276,7 @@ def account_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     accounts |= {key for node in cluster.nodes for key in items_of(node.resolver_accounts)}
     exempt = {seen.value for seen in systems.values()}
     preloaded = {entry.account for node in cluster.nodes for entry in items_of(node.preload)}
-    served: dict[str, dict[str, int]] = {}
-    for node, seen in sorted(servers.items()):
-        for stream in seen.value.streams:
-            on = served.setdefault(stream.account, {})
-            on[node] = on.get(node, 0) + 1
+    served = by_key((each.account, node) for node, seen in sorted(servers.items()) for each in seen.value.streams)
     # a server lists every account that it has loaded, also without streams
     loaded = served.keys() | {account for seen in servers.values() for account in seen.value.accounts}
     tokens = {token.subject: token for seen in servers.values() for token in seen.value.unresolved}
@@ -290,15 +285,15 @@ def account_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     if forgotten:
         streams = _streams_of(cluster)
         for account in forgotten:
-            yield _without_jwt(cluster, account, served[account], tokens.get(account), streams)
+            yield _without_jwt(cluster, account, Counter(served[account]), tokens.get(account), streams)
     for account, on in sorted(_stored(cluster).items()):
         if account in accounts and account not in loaded and account not in exempt and _is_valid(cluster, account):
             yield _not_loaded(cluster, account, on)
 
 
-def _stored(cluster: Cluster) -> dict[str, dict[str, int]]:
+def _stored(cluster: Cluster) -> dict[str, Counter[str]]:
     """Count the stream directories of each account, on nodes whose servers report all of their streams."""
-    found: dict[str, dict[str, int]] = {}
+    found: dict[str, Counter[str]] = {}
     for node in cluster.nodes:
         if not isinstance(node.stream_directories, Seen) or not isinstance(node.jetstream, Seen):
             continue
@@ -306,8 +301,7 @@ def _stored(cluster: Cluster) -> dict[str, dict[str, int]]:
             continue
         for each in node.stream_directories.value:
             if each.config is not None:
-                on = found.setdefault(each.account, {})
-                on[node.name] = on.get(node.name, 0) + 1
+                found.setdefault(each.account, Counter())[node.name] += 1
     return found
 
 

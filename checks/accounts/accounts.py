@@ -37,7 +37,7 @@ from symphony_doctor.api import (
     is_account_key,
     known,
 )
-from symphony_doctor.internal_api import items_of, node_finding, require, with_condition
+from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_finding, node_of, require, with_condition
 
 from ..common.deletions import partial_deletions
 from ..common.ongoing_complaints import duration
@@ -92,8 +92,8 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
     where = {node: seen.where for node, seen in values.items()}
     for node in cluster.nodes:
         # without a resolver directory, or without nats.config, the node has no accounts
-        is_new = isinstance(node.nats_config, Missing) and node.nats_config.is_absence
-        if isinstance(node.accounts, Missing) and node.accounts.is_absence and not is_new:
+        is_new = is_absent(node.nats_config)
+        if is_absent(node.accounts) and not is_new:
             held[node.name], where[node.name] = frozenset(), node.accounts.where
     yield from _never_pushed(cluster, held, where)
     if all(len(accounts) == len(every) for accounts in held.values()):
@@ -108,7 +108,8 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
     new = {
         each.key for each in cluster.accounts if cluster.observed_at - (each.token.issued_at or 0) < spreading_seconds
     }
-    refused = _refused_everywhere(cluster)
+    # all JWTs of these accounts are invalid, as those of a discarded operator are
+    refused = _files(cluster)[0].keys() - valid.keys()
     deleted = {each.token.subject for each in partial_deletions(cluster)}
     for account in every:
         # no node needs a JWT that every node refuses (AC003), and a push would undo a deletion (AC012)
@@ -158,8 +159,7 @@ def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: M
     named: dict[str, Token] = {}
     for node in cluster.nodes:
         operator = node.operator.value if isinstance(node.operator, Seen) else None
-        preloaded = {each.account for each in node.preload.value} if isinstance(node.preload, Seen) else set()
-        known_accounts |= preloaded
+        known_accounts |= {each.account for each in items_of(node.preload)}
         for located in node.symphony_config.value.tokens if isinstance(node.symphony_config, Seen) else ():
             token = located.value
             if token.kind == "account" and account_flaw(token, token.subject, operator) is None:
@@ -197,16 +197,6 @@ def _valid_files(cluster: Cluster) -> dict[str, tuple[str, str]]:
             newest = max(valid, key=lambda node: valid[node])
             found[account] = newest, _path(cluster, newest, account)
     return found
-
-
-def _refused_everywhere(cluster: Cluster) -> frozenset[str]:
-    """Return the accounts whose JWTs are all invalid, as those of a discarded operator are."""
-    files, _ = _files(cluster)
-    return frozenset(
-        account
-        for account, held in files.items()
-        if all(account_flaw(file.token, account, operator) is not None for file, operator in held.values())
-    )
 
 
 @check(
@@ -332,11 +322,11 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             if (flaw := account_flaw(file.token, account, operator)) is not None
         }
         if not is_account_key(account):
-            yield _stray(account, tuple(_path(cluster, node, account) for node in sorted(held)), tuple(sorted(held)))
+            yield _stray(account, {node: [_path(cluster, node, account)] for node in sorted(held)})
             continue
         nodes = tuple(sorted(flaws))
         good = [(_path(cluster, node, account), node) for node in sorted(held) if node not in flaws]
-        bad = [_path(cluster, node, account) for node in nodes]
+        bad = {node: [_path(cluster, node, account)] for node in nodes}
         yield Finding(
             title=f"The JWT of account {account_words(cluster, account)} is not valid on {listing(nodes)}",
             detail=f"On {nodes[0]} it {flaws[nodes[0]]}. {listing(nodes)} "
@@ -354,7 +344,7 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             remedies=(push_account(good[0][0], account, good[0][1]),)
             if good
-            else _without_valid(account, nodes, bad, has_data=has_data(account)),
+            else _without_valid(account, bad, has_data=has_data(account)),
             severity=None if good or has_data(account) else Severity.WARNING,
         )
 
@@ -417,15 +407,12 @@ def _move_aside(files: Mapping[str, list[str]]) -> tuple[AnyStep, ...]:
 
 def _data_test(cluster: Cluster) -> Callable[[str], bool]:
     """Return the test whether streams of an account are known, or some node was not looked at."""
-    is_unknown = any(
-        not isinstance(node.stream_directories, Seen) and not node.stream_directories.is_absence
-        for node in cluster.nodes
-    )
+    is_unknown = any(gaps_in(node.name, node.stream_directories) for node in cluster.nodes)
     owners = cache(lambda: {each.account for node in cluster.nodes for each in held_streams(node)})
     return lambda account: is_unknown or account in owners()
 
 
-def _without_valid(account: str, nodes: tuple[str, ...], paths: list[str], *, has_data: bool) -> tuple[Remedy, ...]:
+def _without_valid(account: str, files: Mapping[str, list[str]], *, has_data: bool) -> tuple[Remedy, ...]:
     """Renew the JWT of an account with data. Move a JWT without data aside, such as one of a former operator."""
     if has_data:
         return (
@@ -436,35 +423,29 @@ def _without_valid(account: str, nodes: tuple[str, ...], paths: list[str], *, ha
         )
     return (
         Remedy(
-            f"If the account is no longer needed, move its file aside on {listing(nodes)}. The account has no data",
-            _move_aside({node: [path] for node, path in zip(nodes, paths, strict=True)}),
+            f"If the account is no longer needed, move its file aside on {listing(files)}. The account has no data",
+            _move_aside(files),
         ),
     )
 
 
-def _stray(name: str, paths: tuple[str, ...], nodes: tuple[str, ...]) -> Finding:
+def _stray(name: str, files: Mapping[str, list[str]]) -> Finding:
     """Report a file whose name is no account's key, such as a copy: no account depends on it."""
     return node_finding(
-        title=f"The resolver directory of {listing(nodes)} contains a stray file: {name}.jwt",
+        title=f"The resolver directory of {listing(files)} contains a stray file: {name}.jwt",
         detail="The server treats every .jwt file as an account, and offers this one to the other servers.",
         subject=Subject("file", f"{name}.jwt"),
         evidence=(
-            EvidenceEntry(node, path, "a file named after an account's public key", name)
-            for node, path in zip(nodes, paths, strict=True)
+            EvidenceEntry(node, paths[0], "a file named after an account's public key", name)
+            for node, paths in files.items()
         ),
-        remedies=(
-            Remedy(
-                f"Move the file out of the resolver directory on {listing(nodes)}",
-                _move_aside({node: [path] for node, path in zip(nodes, paths, strict=True)}),
-            ),
-        ),
+        remedies=(Remedy(f"Move the file out of the resolver directory on {listing(files)}", _move_aside(files)),),
         severity=Severity.INFO,
     )
 
 
 def _path(cluster: Cluster, node: str, account: str) -> str:
-    there = cluster.node(node)
-    return f"{there.account_files.where}/{account}.jwt" if there is not None else f"{account}.jwt"
+    return f"{node_of(cluster, node).account_files.where}/{account}.jwt"
 
 
 def _files(

@@ -25,6 +25,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import node_finding, node_of, require
 
+from ..common.ongoing_complaints import events_of
 from ..remedies.commands import edit, read_log
 
 
@@ -62,11 +63,8 @@ def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in sorted(logs.keys() & accounts.keys()):
         events = [
             event
-            for log in logs[node].value
-            for event in log.events
-            if event.kind is LogKind.RESOLVER
-            and event.count
-            and event.about not in accounts[node].value
+            for event in events_of(logs[node].value, LogKind.RESOLVER)
+            if event.about not in accounts[node].value
             # a merge that fails names no account
             and (event.about or every - accounts[node].value)
         ]

@@ -13,7 +13,6 @@ from symphony_doctor.api import (
     Inspect,
     Iterator,
     Kind,
-    Missing,
     Remedy,
     Severity,
     Subject,
@@ -52,10 +51,7 @@ def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Fi
 
     Verify: `symphony-doctor backup inspect` shows the time of the newest backup.
     """
-    if isinstance(cluster.backups, Missing):
-        yield Gap(None, cluster.backups)
-        return
-    backups, newest = cluster.backups.value, cluster.newest_backup
+    backups, newest = cluster.backups.get(), cluster.newest_backup
     later = [each for each in backups.unusable if newest is None or each.started_at > newest.started_at]
     title = _fault(cluster, backups, newest, later, most_hours)
     if not title:

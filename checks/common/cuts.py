@@ -10,7 +10,7 @@ from statistics import median
 
 from msgspec import Struct
 from symphony_doctor.api import ClientConnection, Ending
-from symphony_doctor.internal_api import timing
+from symphony_doctor.internal_api import by_key, timing
 
 _SHORTEST_IDLE = 3.0
 _SHORTEST_LIFETIME = 10.0
@@ -120,9 +120,7 @@ def _silent(every: list[ClientConnection], least: float) -> Cut | None:
 
 def _reconnect(group: list[ClientConnection], every: list[ClientConnection]) -> bool:
     """Tell whether most clients came back at once. Open connections have no known user."""
-    starts: dict[tuple[int, int], list[float]] = {}
-    for each in sorted(every, key=lambda each: each.started_at):
-        starts.setdefault((each.program, each.user), []).append(each.started_at)
+    starts = by_key(sorted(((each.program, each.user), each.started_at) for each in every))
 
     def came_back(gone: ClientConnection, user: int) -> bool:
         times = starts.get((gone.program, user), [])

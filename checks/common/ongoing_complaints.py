@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -84,6 +84,11 @@ def _is_history(cluster: Cluster, name: str, log: Log) -> bool:
     return cluster.observed_at - log.last_at > longest
 
 
+def events_of(logs: Iterable[Log], kind: LogKind) -> Iterator[LogEvent]:
+    """Yield the events of one kind that still count."""
+    return (event for log in logs for event in log.events if event.kind is kind and event.count)
+
+
 def recent_events(
     cluster: Cluster, logs: Mapping[str, Seen[tuple[Log, ...]]], kind: LogKind, seconds: float
 ) -> Iterator[tuple[str, LogEvent]]:
@@ -92,7 +97,7 @@ def recent_events(
     An event of a log without times counts as recent.
     """
     for node, seen in sorted(logs.items()):
-        for event in (event for log in seen.value for event in log.events if event.kind is kind and event.count):
+        for event in events_of(seen.value, kind):
             if not event.last_at or read_at(cluster, seen) - event.last_at <= seconds:
                 yield node, event
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Because, Cluster, JetStream, Same, Severity, Stream, Subject, size_words
+from symphony_doctor.api import Because, Cluster, JetStream, Same, Severity, Stream, StreamKey, Subject, size_words
 from symphony_doctor.internal_api import retention
 
 from .wording import by_server_name, listing
@@ -49,3 +49,9 @@ def members_of(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
     nodes = by_server_name(cluster)
     names = (stream.state.leader, *(replica.name for replica in stream.state.replicas))
     return tuple(sorted(nodes[name].name for name in names if name in nodes))
+
+
+def logged_stream(about: str) -> StreamKey:
+    """Return the stream that a log calls ``ACCOUNT > NAME``."""
+    account, _, name = about.partition(" > ")
+    return StreamKey(account, name)

@@ -17,12 +17,11 @@ from symphony_doctor.api import (
     Severity,
     Token,
     on_each,
-    plural,
 )
 from symphony_doctor.internal_api import items_of
 
 from ..remedies.commands import RESTART
-from .wording import listing
+from .wording import listing, span_words
 
 
 def renew(certificate: Certificate, nodes: tuple[str, ...]) -> Remedy:
@@ -38,7 +37,6 @@ def renew(certificate: Certificate, nodes: tuple[str, ...]) -> Remedy:
 
 
 DAY = 86_400
-_HOUR, _MINUTE = 3600, 60
 
 
 def validity(begins: float | None, ends: float | None, now: float, soon_days: int) -> tuple[Severity, str] | None:
@@ -53,11 +51,7 @@ def validity(begins: float | None, ends: float | None, now: float, soon_days: in
 
 
 def _time(seconds: float) -> str:
-    if seconds >= DAY:
-        return plural(int(seconds // DAY), "day")
-    return (
-        plural(int(seconds // _HOUR), "hour") if seconds >= _HOUR else plural(max(1, int(seconds // _MINUTE)), "minute")
-    )
+    return span_words(max(60, seconds))
 
 
 def _unreadable(flaw: Flaw) -> str:

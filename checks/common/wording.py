@@ -131,6 +131,14 @@ def minute_words(seconds: float) -> str:
     return plural(max(1, round(seconds / 60)), "minute")
 
 
+def span_words(seconds: float) -> str:
+    """Return a time in its largest whole unit: ``3 days``, ``1 minute``."""
+    for size, word in ((86_400, "day"), (3600, "hour"), (60, "minute")):
+        if seconds >= size:
+            return plural(int(seconds // size), word)
+    return plural(max(1, int(seconds)), "second")
+
+
 def time_words(seconds: float) -> str:
     """Return a time in Unix seconds as `2026-01-31 02:00 UTC`."""
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"
@@ -154,6 +162,19 @@ def differing(grouped: list[tuple[str, ...]]) -> tuple[str, ...]:
     if len(grouped) > 1 and len(grouped[0]) == len(grouped[1]):
         return tuple(sorted(node for group in grouped for node in group))
     return tuple(sorted(node for group in grouped[1:] for node in group))
+
+
+def related_nodes(keys_of: dict[str, frozenset[str]]) -> list[tuple[str, ...]]:
+    """Group nodes that share any key, directly or through another node."""
+    related: list[tuple[set[str], set[str]]] = []
+    for node, found in keys_of.items():
+        nodes, keys = {node}, set(found)
+        for group in [group for group in related if group[1] & keys]:
+            related.remove(group)
+            nodes |= group[0]
+            keys |= group[1]
+        related.append((nodes, keys))
+    return sorted((tuple(sorted(nodes)) for nodes, _ in related), key=lambda nodes: (-len(nodes), nodes))
 
 
 def side_by_side(values: Mapping[str, Seen[T]], shown: Mapping[str, str], expected: str) -> tuple[EvidenceEntry, ...]:

@@ -20,6 +20,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import ALL_INTERFACES, node_finding, require, route_addresses
 
+from ..common.settings import setting_of
 from ..common.wording import listing, verb
 from ..remedies.commands import configure, edit
 
@@ -121,17 +122,14 @@ def _advertised(node: Node) -> tuple[str, str] | None:
         # a server lists its own address before those of the others, and none where it is not to advertise any
         urls = node.greeting.value.connect_urls
         return (urls[0], "connect_urls") if urls else None
-    if isinstance(node.nats_config, Seen):
-        for setting in node.nats_config.value.settings:
-            if setting.path == ("client_advertise",) and not setting.secret:
-                return setting.shown, setting.where
-    return None
+    setting = setting_of(node, "client_advertise")
+    return (setting.shown, setting.where) if setting is not None and not setting.secret else None
 
 
 def _interface(node: Node) -> _Address | None:
     """Return the address that a server advertises without the setting: that of its own interface."""
     config, own = node.configured("client_advertise"), _advertised(node)
-    is_default = isinstance(config, Seen) and all(each.path != ("client_advertise",) for each in config.value.settings)
+    is_default = isinstance(config, Seen) and setting_of(node, "client_advertise") is None
     return _split(own[0], _client_port(node)) if is_default and own is not None else None
 
 

@@ -41,8 +41,9 @@ from symphony_doctor.api import (
     on_each,
     path_argument,
 )
-from symphony_doctor.internal_api import items_of, node_finding, one_sample, require, with_condition
+from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_finding, one_sample, require, with_condition
 
+from ..common.ongoing_complaints import events_of
 from ..common.terminating import terminating
 from ..common.wording import DIVIDED, STORE_FAILS
 from ..remedies.commands import RESTART, copy_key, edit, restart
@@ -125,9 +126,12 @@ def _subject(node: Node, problem: ConfigProblem) -> Subject:
 
 def _source_for_new(cluster: Cluster, node: Node) -> str | None:
     """Return a node to copy from, where a directory has neither file: its machine is new."""
-    files = (node.symphony_config, node.nats_config)
-    if not all(isinstance(each, Missing) and each.is_absence for each in files):
+    if not (is_absent(node.symphony_config) and is_absent(node.nats_config)):
         return None
+    return _with_identity(cluster)
+
+
+def _with_identity(cluster: Cluster) -> str | None:
     return next((each.name for each in cluster.nodes if _has_identity(each.symphony_config, each.nats_config)), None)
 
 
@@ -295,9 +299,8 @@ def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     for node in cluster.nodes:
         symphony, nats = node.symphony_config, node.nats_config
-        missing = [each for each in (symphony, nats) if isinstance(each, Missing) and not each.is_absence]
-        if missing:
-            yield from (Gap(node.name, each) for each in missing)
+        if gaps := gaps_in(node.name, symphony, nats):
+            yield from gaps
             continue
         if _has_identity(symphony, nats) or (isinstance(symphony, Missing) and isinstance(nats, Missing)):
             continue
@@ -305,11 +308,7 @@ def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
         if lacking is not None:
             yield Gap(node.name, lacking)
             continue
-        others = [
-            other.name
-            for other in cluster.nodes
-            if other.name != node.name and _has_identity(other.symphony_config, other.nats_config)
-        ]
+        source = _with_identity(cluster)
         yield node_finding(
             title=f"{node.name} is not set up: its configuration contains no identity",
             detail=(
@@ -322,7 +321,7 @@ def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
                 "an operator JWT, an account JWT or a seed",
                 "none",
             ),
-            remedies=(_copy(others[0], node.name),) if others else (),
+            remedies=(_copy(source, node.name),) if source is not None else (),
         )
 
 
@@ -394,25 +393,12 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
         if refused is not None:
             yield _not_loaded(node.name, refused)
             continue
-        yield from (
-            Gap(node.name, each)
-            for each in (config, server, node.log)
-            if isinstance(each, Missing) and not each.is_absence
-        )
+        yield from gaps_in(node.name, config, server, node.log)
 
 
 def _refused_reload(node: Node) -> LogEvent | None:
     """Return the reload that a server refused, if it was the last one since its start."""
-    return next(
-        (
-            event
-            for log in items_of(node.log)
-            if not log.stopped
-            for event in log.events
-            if event.kind is LogKind.RELOAD and event.count
-        ),
-        None,
-    )
+    return next(events_of((log for log in items_of(node.log) if not log.stopped), LogKind.RELOAD), None)
 
 
 def _changed_since(node: str, entry: EvidenceEntry) -> Finding:

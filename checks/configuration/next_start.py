@@ -100,8 +100,6 @@ def _restore(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy
         former = f"the values of {model}" if model else "the former values"
         return restore_by_hand(node, "operator, system_account and resolver_preload", former)
     by_hand = restore_by_hand(node, changed.key, f"the value of {model}" if model else "the former value")
-    if model is None:
-        return by_hand
     return with_action(
         by_hand, "config.set", "nats.config", (node.name,), key=changed.key, operation="copy", value=model
     )

@@ -25,9 +25,9 @@ from symphony_doctor.api import (
     groups,
     plural,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import items_of, node_finding, require
 
-from ..common.wording import differing, listing, short_key, side_by_side, token_words, usual, verb
+from ..common.wording import differing, listing, related_nodes, short_key, side_by_side, token_words, usual, verb
 from ..remedies.commands import READ_ALL
 from ..remedies.identities import group_to_keep, has_unknown_data, join_arguments, share_identity, source_of, weight
 
@@ -161,7 +161,7 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
         for node in cluster.nodes
         if node.name in operators and node.name in systems
     }
-    grouped = _related(identities)
+    grouped = related_nodes(identities)
     if len(grouped) < 2:  # noqa: PLR2004 - one group is one identity
         return
     kept = group_to_keep(cluster, grouped)
@@ -278,17 +278,4 @@ def _why_kept(cluster: Cluster, kept: tuple[str, ...], odd: tuple[str, ...], mod
 
 
 def _preloaded(node: Node) -> frozenset[str]:
-    return frozenset(entry.account for entry in node.preload.value) if isinstance(node.preload, Seen) else frozenset()
-
-
-def _related(identities: dict[str, frozenset[str]]) -> list[tuple[str, ...]]:
-    """Group nodes that share any identity, directly or through another node."""
-    related: list[tuple[set[str], set[str]]] = []
-    for node, found in identities.items():
-        nodes, keys = {node}, set(found)
-        for group in [group for group in related if group[1] & keys]:
-            related.remove(group)
-            nodes |= group[0]
-            keys |= group[1]
-        related.append((nodes, keys))
-    return sorted((tuple(sorted(nodes)) for nodes, _ in related), key=lambda nodes: (-len(nodes), nodes))
+    return frozenset(entry.account for entry in items_of(node.preload))

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import node_finding, node_of, require
+from symphony_doctor.internal_api import items_of, node_finding, node_of, require
 
 from ..common.trust import DAY, account_flaw, operator_flaw, validity
 from ..common.wording import listing, short_key, token_words
@@ -220,9 +220,8 @@ def _has_renewed_operator(cluster: Cluster, name: str, old: Token) -> bool:
 def _refused_credentials(cluster: Cluster, given: tuple[Located[Token], ...]) -> Iterator[Finding]:
     """Report credentials that are valid by themselves, and that the servers refuse."""
     everywhere, unknown = known(cluster, lambda node: node.accounts)
-    preloads = [node.preload.value for node in cluster.nodes if isinstance(node.preload, Seen)]
     there = frozenset[str]().union(*(seen.value for seen in everywhere.values()))
-    there |= {entry.account for preload in preloads for entry in preload}
+    there |= {entry.account for node in cluster.nodes for entry in items_of(node.preload)}
     for located in given:
         user = located.value
         account = cluster.account(user.account) if user.account else None
@@ -232,42 +231,33 @@ def _refused_credentials(cluster: Cluster, given: tuple[Located[Token], ...]) ->
             words = f"belongs to account {short_key(user.account)}, which this cluster does not have"
         else:
             continue
-        yield Finding(
-            title=f"The user JWT in {located.where} {words}",
-            detail="The servers refuse this user.",
-            subject=Subject("file", located.where),
-            nodes=(),
-            evidence=(EvidenceEntry("this machine", located.where, "a user of this cluster", f"its user JWT {words}"),),
-            remedies=(
-                Remedy(
-                    "Use other credentials, or create new ones on the host with the account's keys",
-                    (Inspect(("nsc", "describe", "user", *option("--name", user.name or user.subject))),),
-                ),
-            ),
-        )
+        change = "Use other credentials, or create new ones"
+        yield _of_user(located, words, "The servers refuse this user.", "a user of this cluster", change)
 
 
 def _credentials(given: tuple[Located[Token], ...], now: float, soon_days: int) -> Iterator[Finding]:
     for located in given:
-        token, where = located.value, located.where
+        token = located.value
         said = validity(token.not_before, token.expires_at, now, soon_days)
         lifetime = (token.expires_at or 0) - (token.issued_at or 0)
         if said is None or (said[0] is Severity.WARNING and lifetime <= soon_days * DAY):
             continue
         severity, words = said
-        yield Finding(
-            title=f"The user JWT in {where} {words}",
-            detail="Outside the validity period, the servers refuse these credentials.",
-            subject=Subject("file", where),
-            nodes=(),
-            evidence=(
-                EvidenceEntry("this machine", where, f"valid for at least {soon_days} days", f"its user JWT {words}"),
-            ),
-            remedies=(
-                Remedy(
-                    "Reissue the credentials on the host with the account's keys",
-                    (Inspect(("nsc", "describe", "user", *option("--name", token.name or token.subject))),),
-                ),
-            ),
-            severity=severity,
-        )
+        detail = "Outside the validity period, the servers refuse these credentials."
+        expected = f"valid for at least {soon_days} days"
+        yield _of_user(located, words, detail, expected, "Reissue the credentials", severity)
+
+
+def _of_user(
+    user: Located[Token], words: str, detail: str, expected: str, change: str, severity: Severity | None = None
+) -> Finding:
+    describe = Inspect(("nsc", "describe", "user", *option("--name", user.value.name or user.value.subject)))
+    return Finding(
+        title=f"The user JWT in {user.where} {words}",
+        detail=detail,
+        subject=Subject("file", user.where),
+        nodes=(),
+        evidence=(EvidenceEntry("this machine", user.where, expected, f"its user JWT {words}"),),
+        remedies=(Remedy(f"{change} on the host with the account's keys", (describe,)),),
+        severity=severity,
+    )

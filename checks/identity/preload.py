@@ -10,7 +10,6 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Preloaded,
-    Remedy,
     Same,
     Severity,
     Subject,
@@ -55,7 +54,8 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     grouped = groups(values, _preloaded)
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
         return
-    odd = differing(grouped)
+    odd, model = differing(grouped), model_of(grouped)
+    by_hand = edit("nats.config", odd, f"copy resolver_preload from {model or 'the node with the newest JWTs'}")
     shown = {node: _preload_words(seen.value) for node, seen in values.items()}
     yield Finding(
         title=f"resolver_preload differs on {listing(odd)}",
@@ -64,25 +64,16 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         nodes=odd,
         evidence=side_by_side(values, shown, usual(grouped, shown)),
         remedies=(
-            _copied(
-                edit(
-                    "nats.config",
-                    odd,
-                    f"copy resolver_preload from {model_of(grouped) or 'the node with the newest JWTs'}",
-                ),
-                model_of(grouped),
+            with_action(
+                by_hand,
+                "config.copy-identity",
+                "nats.config",
                 odd,
+                key="resolver_preload",
+                operation="copy",
+                value=model,
             ),
         ),
-    )
-
-
-def _copied(remedy: Remedy, model: str | None, nodes: tuple[str, ...]) -> Remedy:
-    """Return the remedy with the action that does it, where it is known which node is right."""
-    if model is None:
-        return remedy
-    return with_action(
-        remedy, "config.copy-identity", "nats.config", nodes, key="resolver_preload", operation="copy", value=model
     )
 
 

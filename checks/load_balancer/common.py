@@ -24,7 +24,6 @@ from symphony_doctor.api import (
     Run,
     Seen,
     Service,
-    Setting,
     SettingChange,
     State,
     is_address,
@@ -109,13 +108,6 @@ def port_of(node: Node, service: Service) -> Evidence[int]:
     return {Service.UI: heard.ui, Service.WEBSOCKET: heard.websocket, Service.NATS: heard.client}[service]
 
 
-def setting_of(node: Node, key: str) -> Setting | None:
-    """Return a setting of a node's nats.config, such as ``websocket.port``; ``None`` if it is not set or unknown."""
-    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
-    path = tuple(key.split("."))
-    return next((each for each in settings if each.path == path), None)
-
-
 def address_of(node: Node, service: Service) -> str:
     """Return the address to write for a node: its host where one is known beside loopback, and the port."""
     port = port_of(node, service)
@@ -165,8 +157,3 @@ def change(placed: PoolInFile, where: str, what: str) -> Remedy:
         (edit, Run(test, as_root=True, node=SOURCE), reload),
         Risk.SAFE,
     )
-
-
-def unique_gaps(gaps: Iterable[Gap]) -> Iterator[Gap]:
-    """Yield each gap once, in order."""
-    yield from dict.fromkeys(gaps)

@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
+from symphony_doctor.internal_api import node_of
 
 from ..common.wording import listing, verb
 from .common import (
@@ -33,7 +34,6 @@ from .common import (
     enable,
     pools_of,
     port_of,
-    unique_gaps,
 )
 
 
@@ -72,7 +72,9 @@ def lb_node_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
                 yield _node_missing(cluster, service, together, found)
     # a service that no load balancer forwards to is no fault, as long as another one is
     absent = [gap for gap in gaps if gap.missing.state is State.ABSENT]
-    yield from unique_gaps(gap for gap in gaps if gap.missing.state is not State.ABSENT or len(absent) == len(Service))
+    yield from dict.fromkeys(
+        gap for gap in gaps if gap.missing.state is not State.ABSENT or len(absent) == len(Service)
+    )
 
 
 class _Comparison(Struct, frozen=True):
@@ -127,8 +129,7 @@ def _node_missing(cluster: Cluster, service: Service, together: list[PoolInFile]
     name = first.pool.title if len(together) == 1 else f"The load balancer for the {service.value} port"
     said, entries, todo = [], [], []
     for node in found.lacking:
-        member = cluster.node(node)
-        address = address_of(member, service) if member is not None else node
+        address = address_of(node_of(cluster, node), service)
         listed = ", ".join(server.address for each in together for server in each.pool.servers)
         entries.append(EvidenceEntry(SOURCE, first.pool.where, f"{node}, at {address}", listed))
         todo.append(add(first, address, node))

@@ -26,7 +26,8 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import timing
 
-from .common import SOURCE, PoolInFile, change, forwardings, pools_of, setting_of, unique_gaps
+from ..common.settings import setting_of
+from .common import SOURCE, PoolInFile, change, forwardings, pools_of
 
 _CONSEQUENCES = {
     Service.WEBSOCKET: "Browsers lose their connection and miss updates until they reconnect.",
@@ -67,7 +68,7 @@ def lb_idle_timeout(cluster: Cluster) -> Iterator[Finding | Gap]:
                 gaps.append(Gap(None, forwarding.timeouts))
             elif service is Service.WEBSOCKET or forwarding.layer is Layer.TCP:  # LB004 reports NATS as HTTP
                 yield from _judge(cluster, service, placed, forwarding)
-    yield from unique_gaps(gap for gap in gaps if not (is_forwarded and gap.missing.is_absence))
+    yield from dict.fromkeys(gap for gap in gaps if not (is_forwarded and gap.missing.is_absence))
     if not is_forwarded and not gaps:
         yield Gap(None, Missing(State.ABSENT, "no server in the given files forwards to a WebSocket or NATS port"))
 

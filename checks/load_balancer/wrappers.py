@@ -23,8 +23,9 @@ from symphony_doctor.api import (
     known,
 )
 
+from ..common.settings import is_on, setting_of
 from ..common.wording import listing
-from .common import LABELS, SOURCE, PoolInFile, change, setting_of
+from .common import LABELS, SOURCE, PoolInFile, change
 
 _SWITCHES = {
     ("nginx", Wrapper.TLS): "use http:// in proxy_pass, or remove proxy_ssl",
@@ -66,7 +67,7 @@ def unexpected(
         if len(refusing) < len(answers):
             detail = f"Every connection through it to {who} fails."
         fault = f"{verb} not expect it"
-        is_set = any(_is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in refusing)
+        is_set = any(is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in refusing)
         if wrapper is Wrapper.PROXY and is_set:
             fault = "cannot read it"
             detail += (
@@ -99,7 +100,7 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
     if not any(map(_requires_tls, cluster.nodes)):
         what += ". The traffic is then not encrypted, unless you set up TLS in nats.config"
         # the documented way of NATS to run behind a proxy that ends TLS
-        is_intended = any(_is_on(node, "allow_non_tls") for node in cluster.nodes) and not encrypts_again
+        is_intended = any(is_on(node, "allow_non_tls") for node in cluster.nodes) and not encrypts_again
         severity = Severity.INFO if is_intended else Severity.WARNING
         if is_intended:
             detail = "Only clients that begin with the TLS handshake can connect. All others time out."
@@ -149,16 +150,11 @@ def _reads_proxy_header(node: Node) -> Evidence[bool]:
         if () < version < _PROXY_SINCE or (() < version <= _PROXY_WITHOUT_TLS_UNTIL and _requires_tls(node)):
             return Seen(value=False, where=running.where)
     config = node.configured("proxy_protocol")
-    return Seen(_is_on(node, "proxy_protocol"), config.where) if isinstance(config, Seen) else config
+    return Seen(is_on(node, "proxy_protocol"), config.where) if isinstance(config, Seen) else config
 
 
 def _requires_tls(node: Node) -> bool:
     if isinstance(node.greeting, Seen):
         return node.greeting.value.tls_required
     has_tls = isinstance(node.nats_config, Seen) and node.nats_config.value.has_client_tls
-    return has_tls and not _is_on(node, "allow_non_tls")
-
-
-def _is_on(node: Node, key: str) -> bool:
-    setting = setting_of(node, key)
-    return setting is not None and setting.shown == "true"
+    return has_tls and not is_on(node, "allow_non_tls")

@@ -11,7 +11,6 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
-    Missing,
     Port,
     PortCertificate,
     Remedy,
@@ -23,7 +22,7 @@ from symphony_doctor.api import (
     check,
     incomplete_chains,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import gaps_in, node_finding, require
 
 from ..common.chains import PORT_NAMES, by_issuer, chain_finding
 from ..common.trust import renew, validity
@@ -186,8 +185,7 @@ def tls_chain(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     values = yield from require(cluster, lambda node: node.certificates)
     for name, seen in sorted(values.items()):
-        unread = (each.certificate for each in seen.value if each.port is not Port.ROUTE)
-        yield from (Gap(name, each) for each in unread if isinstance(each, Missing) and not each.is_absence)
+        yield from gaps_in(name, *(each.certificate for each in seen.value if each.port is not Port.ROUTE))
     for chains in by_issuer(each for each in incomplete_chains(cluster) if not each.on_routes):
         ports = [PORT_NAMES[port] for port in Port if any(each.entry.port is port for each in chains)]
         when = "" if any(each.entry.live for each in chains) else " after the next start"

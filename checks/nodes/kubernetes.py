@@ -30,7 +30,7 @@ from symphony_doctor.api import (
     keeps_name,
     known,
 )
-from symphony_doctor.internal_api import gaps_of, node_finding, one_sample, require
+from symphony_doctor.internal_api import gaps_in, gaps_of, node_finding, one_sample, require
 
 from ..common.wording import listing, verb
 from ..remedies.commands import container_name, describe_container, report
@@ -102,11 +102,9 @@ def pod_restarting(
         elif pod.waiting and last is None:
             title = f"{what} {pod.name} does not run: {pod.waiting}"
             remedy = Remedy("Find out why the container does not start", (describe_container(pod),))
-        elif pod.waiting:
-            title = f"{what} {pod.name} does not run: {pod.waiting}"
-            remedy = Remedy("Find out why the container ended", (_logs(pod), describe_container(pod)))
         else:
-            title = f"{what} {pod.name} restarted {pod.restarts} times"
+            state = f"does not run: {pod.waiting}" if pod.waiting else f"restarted {pod.restarts} times"
+            title = f"{what} {pod.name} {state}"
             remedy = Remedy("Find out why the container ended", (_logs(pod), describe_container(pod)))
         fatal = fatal_lines[node] if pod.waiting and not pod.is_stopped else None
         yield node_finding(
@@ -492,7 +490,7 @@ def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in (each for each in cluster.nodes if each.name in pods):
         routes = pods[node.name].value.ingress_routes
         if isinstance(routes, Missing):
-            yield from () if routes.is_absence else (Gap(node.name, routes),)
+            yield from gaps_in(node.name, routes)
             continue
         for route in routes.value:
             if (fault := _ingress_fault(node, route)) is not None:

@@ -29,7 +29,7 @@ from symphony_doctor.internal_api import by_key
 from ..common.handshakes import TLS, handshake_cause
 from ..common.ongoing_complaints import Complaint, current_logs, ongoing_complaints
 from ..common.wording import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, account_words, listing, verb
-from ..remedies.commands import CHECK_SERVERS, LIST_SERVERS, REPORT_JETSTREAM, probe_port, read_log, show
+from ..remedies.commands import CHECK_SERVERS, LIST_SERVERS, REPORT_JETSTREAM, probe_address, read_log, show
 
 _QUORUM = (
     Because("QU001", Same.CLUSTER),
@@ -314,7 +314,7 @@ def _port_probes(nodes: tuple[str, ...], peers: Iterable[str]) -> Iterator[Remed
     for peer in peers:
         host, _, port = peer.rpartition(":")
         if host and port.isdigit():
-            commands.append(probe_port(host.strip("[]"), port))
+            commands.append(probe_address(peer))
     if commands:
         yield Remedy(f"Check that the route port is reachable from {listing(nodes)}", tuple(commands))
 

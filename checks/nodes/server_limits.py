@@ -30,7 +30,7 @@ from symphony_doctor.api import (
     check,
     size_words,
 )
-from symphony_doctor.internal_api import node_finding, one_sample, require
+from symphony_doctor.internal_api import node_finding, node_of, one_sample, require
 
 from ..common.ongoing_complaints import recent_events
 from ..common.wording import FULL_DISK
@@ -81,8 +81,7 @@ def server_limit(
     for kind, finding in ((LogKind.FILES, _files), (LogKind.REQUESTS, _requests)):
         latest = dict(recent_events(cluster, logs, kind, recent_seconds))
         for node, event in latest.items():
-            there = cluster.node(node)
-            if there is not None and not there.is_down:
+            if not node_of(cluster, node).is_down:
                 yield finding(node, event)
 
 

@@ -44,6 +44,7 @@ from ..common.wording import (
     differing,
     listing,
     release_order,
+    span_words,
     verb,
 )
 from ..remedies.commands import LIST_SERVERS, option, report, restart
@@ -303,7 +304,7 @@ def _clock(node: Node) -> Evidence[Server | Ping]:
 
 def _ahead(seconds: float, other: str) -> str:
     size = abs(seconds)
-    return f"{_since(size) if size >= _HOUR else f'{size:.1f} s'} {'ahead of' if seconds > 0 else 'behind'} {other}"
+    return f"{span_words(size) if size >= _HOUR else f'{size:.1f} s'} {'ahead of' if seconds > 0 else 'behind'} {other}"
 
 
 @one_sample("it reports past events")
@@ -341,8 +342,8 @@ def _slow(node: str, seen: Seen[Server], now: float, most_per_day: float) -> Fin
     server = seen.value
     routes = f", including {plural(server.slow_routes, 'route')} to other servers" if server.slow_routes else ""
     return node_finding(
-        title=f"{node} had {plural(server.slow_consumers, 'slow consumer')} in the {_since(now - server.started_at)} "
-        "since its start",
+        title=f"{node} had {plural(server.slow_consumers, 'slow consumer')} in the "
+        f"{span_words(now - server.started_at)} since its start",
         detail=f"The server disconnected them because they read too slowly{routes}.",
         evidence=EvidenceEntry(node, seen.where, f"at most {most_per_day:g} a day", f"{server.slow_consumers}{routes}"),
         remedies=(
@@ -355,10 +356,3 @@ def _slow(node: str, seen: Seen[Server], now: float, most_per_day: float) -> Fin
             ),
         ),
     )
-
-
-def _since(seconds: float) -> str:
-    for size, word in ((_DAY, "day"), (_HOUR, "hour"), (60, "minute")):
-        if seconds >= size:
-            return plural(int(seconds // size), word)
-    return plural(max(1, int(seconds)), "second")

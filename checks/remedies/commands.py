@@ -76,15 +76,12 @@ def option(name: str, value: str) -> tuple[str, ...]:
     return (f"{name}={value}",) if value.startswith(("-", "@")) else (name, value)
 
 
-def probe_port(host: str, port: str) -> AnyStep:
-    """Return the command that tries a port; a host may begin with ``-`` in a configuration that is wrong."""
-    return Inspect(("nc", "-vz", *(("--",) if host.startswith("-") else ()), host, port), is_inside=True)
-
-
 def probe_address(address: str) -> AnyStep:
     """Return the command that tries an address, ``HOST:PORT`` or ``[HOST]:PORT``."""
     host, _, port = address.rpartition(":")
-    return probe_port(host.strip("[]"), port)
+    host = host.strip("[]")
+    # a host may begin with - in a configuration that is wrong
+    return Inspect(("nc", "-vz", *(("--",) if host.startswith("-") else ()), host, port), is_inside=True)
 
 
 def open_file(path: str, *more: str, change: SettingChange | None = None) -> AnyStep:
@@ -157,9 +154,7 @@ def container_name(name: str) -> tuple[str, ...]:
     return ("--", name) if name.startswith("-") else (name,)
 
 
-def edit(
-    file: str, nodes: Iterable[str], change: str, *, risk: Risk = Risk.DISRUPTIVE, setting: SettingChange | None = None
-) -> Remedy:
+def edit(file: str, nodes: Iterable[str], change: str, *, setting: SettingChange | None = None) -> Remedy:
     """Edit a configuration file on some nodes and restart there.
 
     ``change`` is a clause with an imperative, ``setting`` the same change as values.
@@ -170,7 +165,7 @@ def edit(
     return Remedy(
         f"{words}. Then restart Symphony there{order}",
         one_by_one(every, open_file(file, change=setting), RESTART),
-        risk,
+        Risk.DISRUPTIVE,
         without_restart=words,
     )
 
@@ -188,9 +183,11 @@ def configure(file: str, nodes: Iterable[str], change: str, *, key: str, operati
 
 
 def with_action(
-    remedy: Remedy, action: str, file: str, nodes: tuple[str, ...], *, key: str, operation: str, value: str
+    remedy: Remedy, action: str, file: str, nodes: tuple[str, ...], *, key: str, operation: str, value: str | None
 ) -> Remedy:
-    """Return a remedy that edits a file by hand with the action that does the same."""
+    """Return a remedy that edits a file by hand with the action that does the same, where the value is known."""
+    if value is None:
+        return remedy
     if any("," in node for node in nodes):
         # the parameter that names the nodes could name others
         return remedy

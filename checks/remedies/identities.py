@@ -33,7 +33,7 @@ from symphony_doctor.api import (
     plural,
     pod_of,
 )
-from symphony_doctor.internal_api import held_by, node_of
+from symphony_doctor.internal_api import gaps_in, held_by, is_absent, node_of
 
 from ..common.wording import listing, verb
 from .backups import back_up_streams, require_backups, restore_stream
@@ -151,14 +151,8 @@ def data_of(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamKey]:
 
 def has_unknown_data(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
     """Return the nodes of which it is not known what they hold."""
-    return tuple(
-        node.name
-        for node in map(cluster.node, names)
-        if node is not None
-        and not isinstance(node.streams, Seen)
-        and isinstance(node.stream_directories, Missing)
-        and not node.stream_directories.is_absence
-    )
+    nodes = (node for node in map(cluster.node, names) if node is not None and not isinstance(node.streams, Seen))
+    return tuple(node.name for node in nodes if gaps_in(node.name, node.stream_directories))
 
 
 def _system_account(cluster: Cluster, name: str) -> str | None:
@@ -237,13 +231,13 @@ def _replace(
     store: Iterable[AnyStep] = ()
     storage = storage_of(node)
     if not keeps_store(cluster, source, node):
-        if not (isinstance(node.store, Missing) and node.store.is_absence):
+        if not is_absent(node.store):
             unsaved = discard(node, data_of(cluster, (node.name,)).difference(saved))
             store = (move_store_aside(node, unsaved),)
     elif (own := _system_account(cluster, node.name)) != _system_account(cluster, source) and own in _accounts(node):
         # the meta group that the node began with its own system account, if it has started since
         moved[f"{storage}/jetstream/{own}"] = Aside(f"{storage}.{own}")
-    if not (isinstance(node.account_files, Missing) and node.account_files.is_absence):
+    if not is_absent(node.account_files):
         accounts = accounts_of(node)
         moved[accounts] = Aside(accounts)
     yield from step(
@@ -270,12 +264,10 @@ _START = replace(PREPARED_START, is_replaced=True)
 
 def _start_with_copies(cluster: Cluster, source: str, targets: list[str]) -> Iterator[AnyStep]:
     """Yield the commands that give the store of one node to others, and start all nodes with it."""
-    yield from step(f"Stop {source} and copy its storage", STOP, node=source)
+    heading = f"Stop {source} and copy its storage"
+    yield from step(heading, STOP, node=source)
     for name in targets:
-        yield from step(
-            f"Stop {source} and copy its storage",
-            *copy_store(node_of(cluster, source), node_of(cluster, name)),
-        )
+        yield from step(heading, *copy_store(node_of(cluster, source), node_of(cluster, name)))
     for node in cluster.nodes:
         start = _START if node.name in targets else PREPARED_START
         yield from step("Only if all copies succeeded: start all nodes", start, node=node.name)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from msgspec.structs import replace
-from symphony_doctor.api import AnyStep, Cluster, Inspect, Iterator, Node, Seen
+from symphony_doctor.api import AnyStep, Cluster, Inspect, Iterator, Node
+from symphony_doctor.internal_api import items_of, node_of
 
 from ..common.route_targets import address_of, host_of
 from .commands import is_host, probe_address
@@ -19,10 +20,7 @@ def port_probes(cluster: Cluster, target: Node, source: Node) -> Iterator[AnySte
 def pings(cluster: Cluster, pair: tuple[str, ...]) -> Iterator[AnyStep]:
     """Yield the command that shows packet loss from one node to another, where its address is known."""
     for name in pair:
-        node = cluster.node(name)
-        if node is None or not isinstance(node.configured_routes, Seen):
-            continue
-        for route in node.configured_routes.value:
+        for route in items_of(node_of(cluster, name).configured_routes):
             host = host_of(route.address)
             if set(route.targets) & set(pair) - {name} and is_host(host):
                 yield Inspect(("ping", "-c", "100", "-i", "0.2", host), is_inside=True, node=name)

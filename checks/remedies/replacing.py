@@ -12,7 +12,6 @@ from symphony_doctor.api import (
     CopyFiles,
     Iterable,
     Iterator,
-    Missing,
     MoveAside,
     Node,
     Pause,
@@ -21,7 +20,7 @@ from symphony_doctor.api import (
     Seen,
     held_streams,
 )
-from symphony_doctor.internal_api import held_by, node_of
+from symphony_doctor.internal_api import held_by, is_absent, node_of
 
 from ..common.wording import listing
 from .commands import (
@@ -73,7 +72,7 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
 
 def _give_identity(node: Node, source: str) -> Iterator[AnyStep]:
     """Yield the command that gives a node the two configuration files of another one, if it is a new machine."""
-    if isinstance(node.nats_config, Missing) and node.nats_config.is_absence:
+    if is_absent(node.nats_config):
         heading = f"2. Give {node.name} the identity of {source}. Set its own server_name, ports and cluster block"
         yield from step(heading, CopyConfiguration(source), node=node.name)
 

@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import require
+from symphony_doctor.internal_api import gaps_in, require
 
 from ..common.route_targets import are_connected
 from ..common.wording import DOWN, ISOLATED, listing
@@ -69,8 +69,7 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
     names = yield from require(cluster, lambda node: node.server_name)
     up = [node for node in cluster.nodes if node.name in values and values[node.name].value.up and node.name in names]
     for node in up:
-        if isinstance(node.routes, Missing) and not node.routes.is_absence:
-            yield Gap(node.name, node.routes)
+        yield from gaps_in(node.name, node.routes)
     apart = [
         (one, other)
         for one, other in combinations(sorted(up, key=lambda node: node.name), 2)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import combinations, product
+
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -26,7 +28,7 @@ from symphony_doctor.internal_api import is_refused_login, require
 
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
 from ..common.route_targets import are_connected, is_connected, nodes_apart
-from ..common.wording import comparable_secrets, listing, model_of, verb
+from ..common.wording import comparable_secrets, differing, listing, model_of, verb
 from ..remedies.commands import edit, with_action
 
 _SECRETS = frozenset({"user", "username", "password", "pass", "token"})
@@ -71,7 +73,7 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
         if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
             continue
         model = model_of(grouped)
-        odd = tuple(sorted(name for group in grouped[1 if model else 0 :] for name in group))
+        odd = differing(grouped)
         if not any(each.value for each in asked.values()) or _are_linked(cluster, grouped):
             return
         refused = _refused(cluster)
@@ -134,8 +136,6 @@ def _share_credentials(nodes: tuple[str, ...], model: str | None) -> Remedy:
         # the title alone names both places to change
         setting=SettingChange(key),
     )
-    if model is None:
-        return by_hand
     return with_action(by_hand, "config.set", "nats.config", nodes, key=key, operation="copy", value=model)
 
 
@@ -165,13 +165,7 @@ def _place(settings: tuple[Setting, ...], file: str) -> str:
 def _are_linked(cluster: Cluster, grouped: list[tuple[str, ...]]) -> bool:
     """Return whether the servers say that nodes of different groups are connected all the same."""
     nodes = [[node for name in group if (node := cluster.node(name)) is not None] for group in grouped]
-    return all(
-        are_connected(one, other)
-        for at, group in enumerate(nodes)
-        for one in group
-        for rest in nodes[at + 1 :]
-        for other in rest
-    )
+    return all(are_connected(one, other) for pair in combinations(nodes, 2) for one, other in product(*pair))
 
 
 def _refused(cluster: Cluster) -> tuple[EvidenceEntry, ...]:

@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
-from symphony_doctor.internal_api import items_of, node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import is_absent, items_of, node_finding, node_of, one_sample, require
 
 from ..common.route_pools import lacks_connections, route_ends
 from ..common.route_targets import (
@@ -37,13 +37,14 @@ from ..common.route_targets import (
     are_connected,
     former_address,
     host_of,
+    is_connected,
     is_dialled,
     is_loopback,
     is_misspelt,
     is_open,
     wrong_routes,
 )
-from ..common.wording import DOWN, listing, verb
+from ..common.wording import DOWN, listing, related_nodes, verb
 from ..remedies.commands import configure, edit, probe_address, restart
 from ..remedies.starting import bring_up
 
@@ -75,9 +76,7 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     values = yield from require(cluster, lambda node: node.cluster_name)
     names = {node: seen.value for node, seen in values.items()}
-    without = [
-        node for node in cluster.nodes if isinstance(node.cluster_name, Missing) and node.cluster_name.is_absence
-    ]
+    without = [node for node in cluster.nodes if is_absent(node.cluster_name)]
     if not names or (len(set(names.values())) == 1 and not without):
         return
     counted = Counter(names.values()).most_common()
@@ -94,11 +93,7 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         nodes=tuple(odd),
         evidence=(
             *(EvidenceEntry(node, values[node].where, expected, name) for node, name in sorted(names.items())),
-            *(
-                EvidenceEntry(node.name, node.cluster_name.where, expected, "no cluster name")
-                for node in without
-                if isinstance(node.cluster_name, Missing)
-            ),
+            *(EvidenceEntry(node.name, node.cluster_name.where, expected, "no cluster name") for node in without),
         ),
         remedies=(
             _name_cluster(odd, usual)
@@ -238,20 +233,12 @@ def _add_route(node: str, other: str, address: str | None) -> Remedy:
 
 
 def _apart(cluster: Cluster) -> bool:
-    reached: set[str] = set()
-    pending = [cluster.nodes[0].name] if cluster.nodes else []
-    neighbours: dict[str, set[str]] = {node.name: set() for node in cluster.nodes}
-    for node in cluster.nodes:
-        for route in items_of(node.configured_routes):
-            for target in neighbours.keys() & set(route.targets):
-                neighbours[node.name].add(target)
-                neighbours[target].add(node.name)
-    while pending:
-        at = pending.pop()
-        if at not in reached:
-            reached.add(at)
-            pending.extend(neighbours[at])
-    return len(reached) < cluster.size
+    names = frozenset(node.name for node in cluster.nodes)
+    ends = {
+        node.name: names & {node.name, *(name for route in items_of(node.configured_routes) for name in route.targets)}
+        for node in cluster.nodes
+    }
+    return len(related_nodes(ends)) > 1
 
 
 @check(
@@ -363,7 +350,7 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
     )
     if not others or (is_name and any(is_dialled(other, node) for other in cluster.nodes if other is not node)):
         return None
-    connects = any(are_connected(node, other) for other in cluster.nodes if other is not node)
+    connects = is_connected(cluster, node)
     has_host = isinstance(config, Seen) and any(each.key == "cluster.host" for each in config.value.settings)
     key, value = ("cluster.host", "0.0.0.0") if has_host else ("cluster.listen", f"0.0.0.0:{port}")  # noqa: S104 - an advice
     return node_finding(
@@ -391,9 +378,7 @@ def _probe_or_correct(
     inspection = Remedy(
         f"Check from {nodes[0]} whether the port is reachable", on_each(nodes[:1], probe_address(address))
     )
-    aims = set(targets) or {
-        name for node in map(cluster.node, nodes) if node is not None for name in wrong_routes(cluster, node)[1]
-    }
+    aims = set(targets) or {name for node in nodes for name in wrong_routes(cluster, node_of(cluster, node))[1]}
     right = next(
         (
             route.address

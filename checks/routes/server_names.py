@@ -10,7 +10,6 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
-    Missing,
     Node,
     ReadLog,
     Remedy,
@@ -21,7 +20,7 @@ from symphony_doctor.api import (
     check,
     on_each,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import is_absent, node_finding, node_of, require
 
 from ..common.former_names import former_name
 from ..common.wording import listing
@@ -52,9 +51,7 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
         seen = values.get(node.name)
         if seen is not None and not _is_id(node, seen.value):
             by_name.setdefault(seen.value, []).append(node.name)
-        elif clustered and (
-            seen is not None or (isinstance(node.server_name, Missing) and node.server_name.is_absence)
-        ):
+        elif clustered and (seen is not None or is_absent(node.server_name)):
             yield node_finding(
                 title=f"{node.name} has no server_name",
                 detail="Without a name the server is a new peer of the meta group after every restart.",
@@ -90,11 +87,8 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
     empty = [each for each in nodes if (node := cluster.node(each)) is not None and _holds_nothing(node)]
     if empty:
         return _name_server(cluster, empty[-1])
-    started = {
-        each: node.server.value.started_at
-        for each in nodes
-        if (node := cluster.node(each)) is not None and isinstance(node.server, Seen)
-    }
+    servers = {each: node_of(cluster, each).server for each in nodes}
+    started = {each: server.value.started_at for each, server in servers.items() if isinstance(server, Seen)}
     inspection = on_each(nodes, ReadLog(grep=("Name:",)))
     if len({*started.values()}) < len(nodes):
         return Remedy(

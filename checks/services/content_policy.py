@@ -30,7 +30,7 @@ from symphony_doctor.internal_api import by_key
 
 from ..common.policy_sources import Target, allows, any_of, target_of
 from ..common.wording import listing
-from ..load_balancer.common import SOURCE, PoolInFile, change, forwardings, pools_of, unique_gaps
+from ..load_balancer.common import SOURCE, PoolInFile, change, forwardings, pools_of
 
 
 class _Need(Struct, frozen=True):
@@ -87,7 +87,7 @@ def lb_content_policy(cluster: Cluster) -> Iterator[Finding | Gap]:
             finding = _finding(placed, page, blocked)
             found.setdefault(finding.subject, finding)
     yield from found.values()
-    yield from unique_gaps(gaps)
+    yield from dict.fromkeys(gaps)
 
 
 def _needs(cluster: Cluster, policy: ContentPolicy, page: Forwarding, sockets: list[Forwarding]) -> Iterator[_Need]:

@@ -10,7 +10,6 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
-    Missing,
     Reason,
     Remedy,
     Same,
@@ -49,10 +48,7 @@ def extension_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats micro ping NAME` with credentials of its account.
     """
-    if isinstance(cluster.extensions, Missing):
-        yield Gap(None, cluster.extensions)
-        return
-    for extension in cluster.extensions.value:
+    for extension in cluster.extensions.get():
         failure = extension.failure
         if failure is None:
             continue

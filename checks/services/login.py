@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     SymphonyConfig,
     check,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import by_key, node_finding, require
 
 from ..common.wording import listing
 from ..remedies.commands import edit
@@ -138,10 +138,7 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: log in with a browser, and with `cirata login`.
     """
     configs = yield from _configured(cluster, "oidc")
-    found: dict[_Doubt, list[str]] = {}
-    for node, config in configs.items():
-        for doubt in _doubts(config):
-            found.setdefault(doubt, []).append(node)
+    found = by_key((doubt, node) for node, config in configs.items() for doubt in _doubts(config))
     for doubt, nodes in found.items():
         setting = SettingChange(doubt.key, "set" if doubt.value else "", doubt.value)
         yield node_finding(

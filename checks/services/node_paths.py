@@ -27,8 +27,9 @@ from symphony_doctor.api import (
     check,
     is_address,
 )
-from symphony_doctor.internal_api import node_finding
+from symphony_doctor.internal_api import is_absent, node_finding
 
+from ..common.settings import setting_of
 from ..common.wording import listing, verb
 from ..remedies.commands import edit
 
@@ -62,7 +63,7 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield _demands_certificate([paths[name] for name in demanding], public)
     for node in cluster.nodes:
         path = paths.get(node.name)
-        if path is None and not (isinstance(node.listeners, Seen) and _is_absent(node.listeners.value.websocket)):
+        if path is None and not (isinstance(node.listeners, Seen) and is_absent(node.listeners.value.websocket)):
             yield _unknown(f"the WebSocket port of {node.name} has no address that the doctor can try")
         elif (
             path is not None
@@ -105,10 +106,6 @@ def _demands_certificate(paths: list[ClientPath], public: list[ClientPath]) -> F
         remedies=(edit("nats.config", nodes, change, setting=SettingChange("websocket.tls.verify")),),
         severity=Severity.ERROR if is_certain else Severity.WARNING,
     )
-
-
-def _is_absent(evidence: object) -> bool:
-    return isinstance(evidence, Missing) and evidence.is_absence
 
 
 def _unknown(why: str) -> Gap:
@@ -194,8 +191,7 @@ def _is_advertised(cluster: Cluster) -> bool:
 
 def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
     """Return what is wrong with the only address of a node; empty if nothing is, or if it may work elsewhere."""
-    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
-    is_chosen = any(each.path == ("client_advertise",) for each in settings)
+    is_chosen = setting_of(node, "client_advertise") is not None
     if isinstance(node.nats_config, Seen) and not is_chosen:
         return ""  # the server listens there, so only the network of the doctor can be in the way
     if path.host in LOOPBACK_HOSTS and is_chosen and isinstance(node.pod, Missing) and _has_remote_routes(cluster):

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 
-from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -178,13 +178,21 @@ def _selects_part(readers: Sequence[Reader]) -> bool:
     return not selects_all(filters, stored_subjects(readers[0].stream.config))
 
 
-def _finding(cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[Reader], words: str) -> Finding:
-    """Return the parts that findings on a whole stream share. ``words`` is the cause, as a sentence."""
+def _finding(
+    cluster: Cluster,
+    stream: Stream,
+    state: StreamState,
+    readers: Sequence[Reader],
+    title: str,
+    words: str,
+    *remedies: Remedy,
+) -> Finding:
+    """Return a finding on a whole stream. ``words`` is the cause, as a sentence."""
     leader = by_server_name(cluster).get(state.leader)
     nodes = tuple(sorted({each.node for each in readers})) or ((leader.name,) if leader else ())
     is_blocked = retention.refuses_when_full(stream.config) and retention.reached_limit(state) is not None
     return Finding(
-        title="",
+        title=title,
         detail=words + (" The stream is full and refuses new messages." if is_blocked else ""),
         subject=subject_of(stream),
         nodes=nodes,
@@ -199,7 +207,7 @@ def _finding(cluster: Cluster, stream: Stream, state: StreamState, readers: Sequ
             for each in readers[:20]
         )
         or tuple(EvidenceEntry(node, "JSZ", "a consumer", "none") for node in nodes),
-        remedies=(),
+        remedies=remedies,
         severity=Severity.ERROR if is_blocked else None,
     )
 
@@ -213,28 +221,22 @@ def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck: int) -
         f"{plural(worst.delivery.max_deliver, 'attempt')} (max_deliver). The stream still has "
         f"{verb(count, 'it', 'them')}, but there is no further delivery."
     ) + (f" The same applies to {listing(others)}." if others else "")
-    return replace(
-        _finding(cluster, stream, worst.state, readers, words),
-        title=f"Consumer {worst.consumer.name} gave up {plural(count, 'message')} of stream {stream.name}",
-        remedies=tuple(deliver_again(cluster, worst, "Correct the client first, or it gives them up again. ")),
-    )
+    title = f"Consumer {worst.consumer.name} gave up {plural(count, 'message')} of stream {stream.name}"
+    remedies = deliver_again(cluster, worst, "Correct the client first, or it gives them up again. ")
+    return _finding(cluster, stream, worst.state, readers, title, words, *remedies)
 
 
 def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[Reader], count: int) -> Finding:
     filters = [one for each in readers for one in each.delivery.filters]
     words = f"Its consumers select only {listing(filters)}." if readers else "The work queue has no consumer."
-    return replace(
-        _finding(cluster, stream, state, readers, f"{words} No client receives these messages."),
-        title=f"Stream {stream.name} has {plural(count, 'message')} that no consumer selects",
-        remedies=(
-            Remedy(
-                "List the subjects of the messages. Then start the client that processes them, or create a consumer "
-                "with these subjects as its filter. Use credentials of account "
-                f"{account_words(cluster, stream.account)}",
-                (show("stream", "subjects", name=stream.name),),
-            ),
-        ),
+    title = f"Stream {stream.name} has {plural(count, 'message')} that no consumer selects"
+    remedy = Remedy(
+        "List the subjects of the messages. Then start the client that processes them, or create a consumer "
+        "with these subjects as its filter. Use credentials of account "
+        f"{account_words(cluster, stream.account)}",
+        (show("stream", "subjects", name=stream.name),),
     )
+    return _finding(cluster, stream, state, readers, title, f"{words} No client receives these messages.", remedy)
 
 
 def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
@@ -244,11 +246,9 @@ def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
         f"them. The stream begins at sequence {state.first_sequence}."
     )
     furthest = max(readers, key=lambda each: each.delivery.sequence)
-    return replace(
-        _finding(cluster, stream, state, readers, words),
-        title=f"Stream {stream.name} keeps {plural(count, 'message')} that its consumers have passed",
-        remedies=tuple(deliver_again(cluster, furthest, "Make sure that the client can process a message twice. ")),
-    )
+    title = f"Stream {stream.name} keeps {plural(count, 'message')} that its consumers have passed"
+    remedies = deliver_again(cluster, furthest, "Make sure that the client can process a message twice. ")
+    return _finding(cluster, stream, state, readers, title, words, *remedies)
 
 
 @check(
@@ -327,7 +327,7 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
         if is_written and not state.messages and not retention.setting(stream.config, "republish.dest"):
             yield _discarding(cluster, stream, state)
     links = Links(cluster)
-    mirrors: dict[tuple[str, str], list[Stream]] | None = None
+    mirrors = cache(lambda: by_key((subject_of(each.origin), each.stream) for each in links if each.is_mirror))
     earlier = earlier_deliveries(cluster)
     for each in deliveries(cluster):
         state = each.state
@@ -341,8 +341,7 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
         skipped = skipped if is_exact else 0
         if not is_exact and removed * each.consumer.waiting < _LEAST_EXPECTED * max(1, state.messages):
             continue
-        mirrors = _mirrors(links) if mirrors is None else mirrors
-        copies = mirrors.get((each.stream.account, each.stream.name), ())
+        copies = mirrors().get(subject_of(each.stream), ())
         yield _removed(cluster, each, key, copies, skipped, is_exact=is_exact and not (skipped and not earlier))
 
 
@@ -366,18 +365,14 @@ def _discarding(cluster: Cluster, stream: Stream, state: StreamState) -> Finding
         "It has interest retention, so it acknowledges each message and removes it at once. Up to "
         f"{plural(state.last_sequence, 'message')} {verb(state.last_sequence, 'is', 'are')} lost."
     )
-    return replace(
-        _finding(cluster, stream, state, (), words),
-        title=f"Stream {stream.name} discards all new messages, because it has no consumer",
-        remedies=(
-            Remedy(
-                "Start the client that reads the stream. Give it a durable consumer without inactive_threshold, which "
-                "keeps messages while it is stopped. Use credentials of account "
-                f"{account_words(cluster, stream.account)}",
-                (show("stream", "info", name=stream.name),),
-            ),
-        ),
+    title = f"Stream {stream.name} discards all new messages, because it has no consumer"
+    remedy = Remedy(
+        "Start the client that reads the stream. Give it a durable consumer without inactive_threshold, which "
+        "keeps messages while it is stopped. Use credentials of account "
+        f"{account_words(cluster, stream.account)}",
+        (show("stream", "info", name=stream.name),),
     )
+    return _finding(cluster, stream, state, (), title, words, remedy)
 
 
 def _removing_limit(state: StreamState) -> str | None:
@@ -387,10 +382,6 @@ def _removing_limit(state: StreamState) -> str | None:
         return None
     reached = None if retention.refuses_when_full(config) else retention.reached_limit(state)
     return reached or ("max_age" if retention.setting(config, "max_age") else None)
-
-
-def _mirrors(links: Links) -> dict[tuple[str, str], list[Stream]]:
-    return by_key(((each.origin.account, each.origin.name), each.stream) for each in links if each.is_mirror)
 
 
 def _removed(

@@ -7,7 +7,6 @@ from symphony_doctor.api import (
     NEW_META_GROUP,
     Because,
     Cluster,
-    Evidence,
     EvidenceEntry,
     Finding,
     Gap,
@@ -40,6 +39,7 @@ from symphony_doctor.api import (
     will_be_clustered,
 )
 from symphony_doctor.internal_api import (
+    gaps_in,
     held_by,
     items_of,
     meta_leader,
@@ -51,6 +51,7 @@ from symphony_doctor.internal_api import (
     timing,
 )
 
+from ..common.streams import logged_stream
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.backups import adopt, back_up_and_restore
 from ..remedies.commands import PREPARED_START
@@ -460,11 +461,7 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
         f"{verb(len(names), 'server', 'servers')} would not load them. "
         f"Do not restart {listing(names)} before you move the {verb(len(places), 'directory', 'directories')}.",
         subject=Subject("setting", "jetstream.store_dir"),
-        evidence=(
-            EvidenceEntry(name, node.nats_config.where, changes[name][0], changes[name][1])
-            for name in names
-            if (node := cluster.node(name)) is not None
-        ),
+        evidence=(EvidenceEntry(name, node_of(cluster, name).nats_config.where, *changes[name]) for name in names),
         remedies=(move_store((name, *changes[name]) for name in names),),
     )
 
@@ -664,7 +661,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
                 event
                 for log in seen.value
                 for event in _deletions(node_of(cluster, name), log)
-                if StreamKey(*_split(event.about)) not in existing
+                if logged_stream(event.about) not in existing
             ]
         )
     }
@@ -676,7 +673,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     what = " and ".join(text for text in counts if not text.startswith("0 "))
     yield Finding(
         title=f"{listing(deleted)} deleted {what} that the new meta group did not know",
-        detail=f"{_names(tuple(sorted(StreamKey(*_split(about)) for about in every)))} "
+        detail=f"{_names(tuple(sorted(logged_stream(about) for about in every)))} "
         f"{verb(len(every), 'is', 'are')} lost there. Look for a copy before you create anything again. It can be in a "
         "backup, in a disk snapshot, or on a node that has not started since.",
         subject=Subject("cluster", "deleted streams"),
@@ -701,8 +698,8 @@ def _deletions(node: Node, log: Log) -> Iterator[LogEvent]:
 
 
 def _deleted_remedies(cluster: Cluster, deleted: set[str]) -> tuple[Remedy, ...]:
-    find = _find_copies(cluster, {_split(about)[0] for about in deleted})
-    streams = {StreamKey(*_split(about)) for about in deleted if about.count(" > ") == 1}
+    find = _find_copies(cluster, {logged_stream(about).account for about in deleted})
+    streams = {logged_stream(about) for about in deleted if about.count(" > ") == 1}
     if not streams:
         return (find,)
     restore = restore_from_backup(cluster, streams)
@@ -777,14 +774,7 @@ def _gaps(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:
     """Yield what a check needs and was not seen, of every node."""
     for kind in kinds:
         for node in cluster.nodes:
-            evidence: Evidence[object] = getattr(node, kind.value)
-            if isinstance(evidence, Missing) and not evidence.is_absence:
-                yield Gap(node.name, evidence)
-
-
-def _split(about: str) -> tuple[str, str]:
-    account, _, stream = about.partition(" > ")
-    return account, stream
+            yield from gaps_in(node.name, getattr(node, kind.value))
 
 
 def _names(streams: tuple[StreamKey, ...]) -> str:

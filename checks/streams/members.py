@@ -19,7 +19,6 @@ from symphony_doctor.api import (
     Verdict,
     Wait,
     check,
-    known,
     plural,
     preflight_scaling,
     quorum_of,
@@ -66,9 +65,7 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists all nodes as peers, and `nats stream info STREAM` all replicas.
     """
-    yield from gaps_of(cluster, Kind.JETSTREAM)
-    _, nameless = known(cluster, lambda node: node.server_name)
-    yield from nameless
+    yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER_NAME)
     quorum = quorum_of(cluster)
     outside = [
         node

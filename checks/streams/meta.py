@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import node_finding, require, timing
+from symphony_doctor.internal_api import items_of, node_finding, require, timing
 
 from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
@@ -169,7 +169,7 @@ def _try_packets(cluster: Cluster, name: str) -> Iterator[Remedy]:
 
 def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Finding:
     """Report a new cluster that waits for peers which do not exist."""
-    surplus = _with_surplus_routes(cluster)
+    surplus = [node.name for node in cluster.nodes if len(items_of(node.configured_routes)) > cluster.size]
     return node_finding(
         title=f"The meta group waits for {quorum_of(cluster).size} peers, but the cluster has "
         f"{plural(cluster.size, 'node')}",
@@ -182,15 +182,6 @@ def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Find
         subject=_META_LEADER,
         evidence=evidence,
         remedies=(form_again(cluster.nodes),),
-    )
-
-
-def _with_surplus_routes(cluster: Cluster) -> tuple[str, ...]:
-    """Return the nodes with more routes than the cluster has nodes."""
-    return tuple(
-        node.name
-        for node in cluster.nodes
-        if isinstance(node.configured_routes, Seen) and len(node.configured_routes.value) > cluster.size
     )
 
 

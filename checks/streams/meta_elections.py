@@ -15,12 +15,11 @@ from symphony_doctor.api import (
     ReadLog,
     Remedy,
     Same,
-    Seen,
     Severity,
     Subject,
     check,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import items_of, node_finding, require
 
 from ..common.clocks import last_start
 from ..common.ongoing_complaints import recent_events
@@ -91,8 +90,7 @@ def meta_leader_unstable(
 def _starts(cluster: Cluster, event: LogEvent) -> int:
     """Count the starts of servers since the first of these elections: each can cause one."""
     first = event.first_at or 0.0
-    logs = {node.name: node.log.value for node in cluster.nodes if isinstance(node.log, Seen)}
     return sum(
-        max([last_start(node) >= first, *(sum(at >= first for at in log.starts) for log in logs.get(node.name, ()))])
+        max([last_start(node) >= first, *(sum(at >= first for at in log.starts) for log in items_of(node.log))])
         for node in cluster.nodes
     )

@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import gaps_of, node_finding, read_at, require, retention
+from symphony_doctor.internal_api import by_key, gaps_of, node_finding, read_at, require, retention
 
 from ..common.origins import DISCONNECTED, Link, Links, is_replaced
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
@@ -204,9 +204,7 @@ def _existing(cluster: Cluster) -> Mapping[str, frozenset[str]] | None:
         for node in cluster.nodes
     ):
         return None
-    found: dict[str, set[str]] = {}
-    for stream in cluster.streams:
-        found.setdefault(stream.name, set()).add(stream.account)
+    found = by_key((stream.name, stream.account) for stream in cluster.streams)
     return {name: frozenset(accounts) for name, accounts in found.items()}
 
 

@@ -16,7 +16,6 @@ from symphony_doctor.api import (
     Iterator,
     JetStream,
     Kind,
-    Mapping,
     Prediction,
     Remedy,
     Replica,
@@ -97,7 +96,8 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
     reported = {node: reported_accounts(seen) for node, seen in values.items()}
     states, seconds = states_before(cluster), seconds_between(cluster)
     prediction = Prediction(cluster)
-    listed = _streams_by_node(values)
+    # only few nodes are asked about the streams that their server lists
+    listed = cache(lambda node: {(each.account, each.config.name) for each in values[node].value.streams})
     start = cache(partial(bring_up, cluster))
     for stream in cluster.streams:
         state = stream.state
@@ -148,16 +148,6 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
                 else _replica_remedies(cluster, stream, bad, start, absent=absent),
                 severity=Severity.WARNING if recovers else None,
             )
-
-
-def _streams_by_node(values: Mapping[str, Seen[JetStream]]) -> Callable[[str], frozenset[tuple[str, str]]]:
-    """Return a function that gives the streams which a node's server lists: only few nodes are asked about."""
-
-    @cache
-    def listed(node: str) -> frozenset[tuple[str, str]]:
-        return frozenset((each.account, each.config.name) for each in values[node].value.streams)
-
-    return listed
 
 
 def _follows(servers: Iterable[Seen[JetStream]], name: str) -> bool:

@@ -18,7 +18,6 @@ from symphony_doctor.api import (
     JetStream,
     Kind,
     LogKind,
-    Missing,
     Node,
     NodePath,
     Remedy,
@@ -34,8 +33,10 @@ from symphony_doctor.api import (
     on_each,
     store_reason,
 )
-from symphony_doctor.internal_api import items_of, node_finding, one_sample, reported_streams, require
+from symphony_doctor.internal_api import gaps_in, items_of, node_finding, node_of, one_sample, reported_streams, require
 
+from ..common.ongoing_complaints import events_of
+from ..common.streams import logged_stream
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, RESTART, open_file, together
 from ..remedies.starting import preparation
@@ -81,8 +82,7 @@ def store_failure(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         if node.is_down:
             continue  # its log says why it does not start
-        if isinstance(node.health, Missing) and not node.health.is_absence:
-            yield Gap(node.name, node.health)
+        yield from gaps_in(node.name, node.health)
         for reason, entries in _failures(cluster, node).items():
             yield _cannot_use(node, reason, entries)
         unsupported = _unsupported(cluster, node)
@@ -98,12 +98,11 @@ def _failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[EvidenceEn
         reason = store_reason(problem)
         if reason is not None:
             found.setdefault(reason, []).append(EvidenceEntry(node.name, "HEALTHZ", "ok", problem))
-    for log in items_of(node.log):
-        for event in log.events:
-            is_recent = event.last_at is not None and cluster.observed_at - event.last_at < _RECENT
-            if event.kind is LogKind.STORE and event.count and not log.stopped and (is_recent or not is_healthy):
-                entry = EvidenceEntry(node.name, event.where, "a usable store", event.text)
-                found.setdefault(FatalReason(event.about), []).append(entry)
+    for event in events_of((log for log in items_of(node.log) if not log.stopped), LogKind.STORE):
+        is_recent = event.last_at is not None and cluster.observed_at - event.last_at < _RECENT
+        if is_recent or not is_healthy:
+            entry = EvidenceEntry(node.name, event.where, "a usable store", event.text)
+            found.setdefault(FatalReason(event.about), []).append(entry)
     return found
 
 
@@ -132,13 +131,9 @@ def _unsupported(cluster: Cluster, node: Node) -> dict[StreamKey, EvidenceEntry]
     """Return the streams that a server lacks because it is too old for them."""
     found: dict[StreamKey, EvidenceEntry] = {}
     served = {StreamKey(each.account, each.config.name) for each in reported_streams(node)}
-    for log in items_of(node.log):
-        for event in log.events:
-            account, _, name = event.about.partition(" > ")
-            if event.kind is LogKind.UNSUPPORTED and event.count and StreamKey(account, name) not in served:
-                found[StreamKey(account, name)] = EvidenceEntry(
-                    node.name, event.where, "a stream that the server supports", event.text
-                )
+    for event in events_of(items_of(node.log), LogKind.UNSUPPORTED):
+        if (key := logged_stream(event.about)) not in served:
+            found[key] = EvidenceEntry(node.name, event.where, "a stream that the server supports", event.text)
     if not isinstance(node.jetstream, Seen) or not isinstance(node.server_name, Seen):
         return found
     level, name = node.jetstream.value.api_level, node.server_name.value
@@ -381,7 +376,7 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         remedies=(
             move_store(
-                ((name, found[name][0], f"{_lasting(cluster.node(name))}/jetstream") for name in names), is_set=True
+                ((name, found[name][0], f"{_lasting(node_of(cluster, name))}/jetstream") for name in names), is_set=True
             ),
         ),
     )
@@ -397,7 +392,7 @@ def _temporary_store(node: Node, seen: Seen[JetStream] | None) -> tuple[str, str
     return (reported, "JSZ") if _TEMPORARY.fullmatch(reported) else None
 
 
-def _lasting(node: Node | None) -> str:
+def _lasting(node: Node) -> str:
     """Return a directory for the store: in that of the node, where it is known."""
-    directory = node.directory if node is not None else None
+    directory = node.directory
     return f"{directory}/storage" if directory is not None and "://" not in directory else "/var/lib/nats"

@@ -172,11 +172,8 @@ def _split(
     nodes = tuple(sorted(split))
     keys = sorted({key for settings in split.values() for key in _differing(settings, model)})
     return Finding(
-        title=(
-            f"The on-disk configuration of stream {stream.name} differs on {listing(nodes)}: {listing(keys)}"
-            if source
-            else f"The on-disk configuration of stream {stream.name} differs between {listing(nodes)}: {listing(keys)}"
-        ),
+        title=f"The on-disk configuration of stream {stream.name} differs {'on' if source else 'between'} "
+        f"{listing(nodes)}: {listing(keys)}",
         detail=(
             f"The cluster uses the configuration in {source}. {listing(nodes)} would start with a different one."
             if source

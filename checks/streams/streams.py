@@ -12,7 +12,6 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Mapping,
-    Missing,
     Remedy,
     Risk,
     Same,
@@ -26,7 +25,7 @@ from symphony_doctor.api import (
     replicas_wanted,
     unlisted_accounts,
 )
-from symphony_doctor.internal_api import gaps_of, is_new, one_sample, read_at, require, with_condition
+from symphony_doctor.internal_api import gaps_of, is_absent, is_new, one_sample, read_at, require, with_condition
 
 from ..common.streams import EXPIRED, STORED, members_of, subject_of
 from ..common.wording import (
@@ -166,11 +165,7 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     held = yield from require(cluster, lambda node: node.stream_directories)
     yield from gaps_of(cluster, Kind.STREAMS)
-    listed = set(held) | {
-        node.name
-        for node in cluster.nodes
-        if isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
-    }
+    listed = set(held) | {node.name for node in cluster.nodes if is_absent(node.stream_directories)}
     places = {node.name: node.stream_directories.where for node in cluster.nodes}
     unlisted = {
         node.name: accounts for node in cluster.nodes if (accounts := unlisted_accounts(node.stream_directories))

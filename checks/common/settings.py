@@ -1,0 +1,18 @@
+"""Single settings in the nats.config of a node."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import Node, Seen, Setting
+
+
+def setting_of(node: Node, key: str) -> Setting | None:
+    """Return a setting of a node's nats.config, such as ``websocket.port``; ``None`` if it is not set or unknown."""
+    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    path = tuple(key.split("."))
+    return next((each for each in settings if each.path == path), None)
+
+
+def is_on(node: Node, key: str) -> bool:
+    """Tell whether a setting is known to be true."""
+    setting = setting_of(node, key)
+    return setting is not None and setting.shown == "true"
