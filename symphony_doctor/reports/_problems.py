@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import Block, block_lines
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._words import listing, paragraphs, plural, shorten
 
@@ -73,8 +74,7 @@ class Problem(Struct, frozen=True):
     """One or more root findings of one check, and the findings that they explain, as harmless text.
 
     ``cases`` are the titles where there is more than one finding, ``more_cases`` the number of those
-    that are not listed; ``left_out`` counts the lines of evidence that are not in ``evidence``. ``roots`` are
-    the root findings as they were reported.
+    that are not listed. ``roots`` are the root findings as they were reported.
     """
 
     severity: Severity
@@ -85,7 +85,6 @@ class Problem(Struct, frozen=True):
     place: str
     details: tuple[str, ...]
     evidence: tuple[EvidenceEntry, ...]
-    left_out: int
     explained: tuple[ReportedFinding, ...]
     repairs: tuple[Repair, ...]
     roots: tuple[ReportedFinding, ...]
@@ -103,12 +102,13 @@ class Problem(Struct, frozen=True):
 
 def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
     """Return the problems in the order of the report; ``verbose`` keeps every finding by itself and in full."""
-    trees = _trees(report.findings)
-    groups: dict[tuple[Severity, str], list[ReportedFinding]] = {}
-    for root, _ in trees.values():
-        groups.setdefault((root.severity, root.code), []).append(root)
+    by_id = {item.id: item for item in report.findings}
+    # a finding whose cause is not there is a root, so none is lost
+    trees = by_key((_root(item, by_id), item) for item in report.findings)
+    roots = [item for item in by_id.values() if item.id in trees]
+    groups = by_key(((root.severity, root.code), root) for root in roots)
     units: list[list[ReportedFinding]] = []
-    for root, _ in trees.values():
+    for root in roots:
         alike = groups[root.severity, root.code]
         if verbose or len(alike) < _ALIKE:
             units.append([root])
@@ -119,7 +119,7 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
     return tuple(
         _problem(
             unit,
-            tuple(item for root in unit for item in trees[root.id][1]),
+            tuple(item for root in unit for item in trees[root.id] if item.id != root.id),
             everywhere,
             most=None if verbose else most,
         )
@@ -132,9 +132,7 @@ def related_words(explained: Iterable[ReportedFinding]) -> str:
 
     Of those of one check only the first is named, with the number of the others.
     """
-    by_code: dict[str, list[ReportedFinding]] = {}
-    for item in sorted(explained, key=lambda item: -item.severity):
-        by_code.setdefault(item.code, []).append(item)
+    by_code = by_key((item.code, item) for item in sorted(explained, key=lambda item: -item.severity))
     parts = [
         one_line(items[0].finding.title).partition(": ")[0] + (f" ({len(items) - 1} more like it)" if items[1:] else "")
         for items in by_code.values()
@@ -164,19 +162,6 @@ def place_of(
             words += f" of account {one_line(subject.account) if full else shorten(subject.account)}"
         parts.append(words)
     return "; ".join(parts)
-
-
-def _trees(findings: tuple[ReportedFinding, ...]) -> dict[str, tuple[ReportedFinding, list[ReportedFinding]]]:
-    """Return each root with what it explains; a finding whose cause is not there is a root, so none is lost."""
-    by_id = {item.id: item for item in findings}
-    roots = {item.id: _root(item, by_id) for item in findings}
-    trees: dict[str, tuple[ReportedFinding, list[ReportedFinding]]] = {
-        item.id: (item, []) for item in findings if roots[item.id] == item.id
-    }
-    for item in findings:
-        if roots[item.id] != item.id:
-            trees[roots[item.id]][1].append(item)
-    return trees
 
 
 def _root(item: ReportedFinding, by_id: dict[str, ReportedFinding]) -> str:
@@ -218,7 +203,6 @@ def _problem(
         # of cases with different details the first one's says what it means
         details=details if single or len(details) == 1 else details[:1],
         evidence=shown,
-        left_out=len(evidence) - len(shown),
         explained=explained,
         repairs=repairs_of(each.finding.remedies for each in (*roots, *summarised) if not each.is_summary),
         roots=tuple(roots),

@@ -325,7 +325,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
     partly = tuple(result for result in report.results_of(Status.FAILED) if result.reason)
     return (
         *crashed,
-        *_interrupted(report),
+        *([Line("Interrupted", "the report is incomplete", loud=True)] if report.is_interrupted else ()),
         *broken,
         *_became(report),
         *mute_lines(report),
@@ -334,7 +334,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
         Line("Read", _evidence_summary(report)),
         *(Line(label, text) for label, text in verified_lines(report.overview.verified)),
         *(Line(label, text) for label, text in probe_lines(report.overview.probe)),
-        *_missing_evidence(report),
+        *([Line("Not read", lacking)] if (lacking := _sources(report, _SOURCES, given=False)) else ()),
         *(Line("Unavailable", one_line(why), loud=True) for why in report.unseen),
         *(Line("Differs", one_line(text), loud=True) for text in report.differences),
         *_by_reason("Skipped", skipped),
@@ -363,11 +363,6 @@ def _masked(report: Report) -> Iterator[Line]:
     how = fingerprint_help((entry.source, entry.where, f"{entry.actual} {entry.expected}") for entry in entries)
     if how is not None:
         yield Line("Masked", one_line(how))
-
-
-def _interrupted(report: Report) -> Iterator[Line]:
-    if report.is_interrupted:
-        yield Line("Interrupted", "the report is incomplete", loud=True)
 
 
 def _remaining(count: int) -> str:
@@ -432,7 +427,7 @@ def _doubts(report: Report) -> list[str]:
         return doubts
     skipped = _needed(report)
     if skipped:
-        doubts.append(_skipped_words(report, skipped))
+        doubts.append(skipped_words(report))
     lacking = sum(bool(node.missing or not node.sources) for node in report.nodes)
     if lacking and not skipped:
         doubts.append(f"Some data of {plural(lacking, 'node')} could not be read")
@@ -446,10 +441,8 @@ def _doubts(report: Report) -> list[str]:
 def skipped_words(report: Report) -> str:
     """Say in one sentence, without its full stop, how many checks were skipped and why."""
     skipped = _needed(report)
-    return _skipped_words(report, skipped) if skipped else "Some evidence is missing"
-
-
-def _skipped_words(report: Report, skipped: tuple[CheckResult, ...]) -> str:
+    if not skipped:
+        return "Some evidence is missing"
     count = f"{plural(len(skipped), 'check')} skipped"
     down = down_nodes(report)
     needed = [result for result in skipped if not is_optional(result)]
@@ -483,11 +476,6 @@ def _evidence_summary(report: Report) -> str:
     counted = plural(len(report.results), "check")
     read_from = _sources(report, (*_SOURCES, *others), given=True)
     return f"{read_from or 'nothing'}; {counted}{f': {outcomes}' if outcomes else ''}"
-
-
-def _missing_evidence(report: Report) -> list[Line]:
-    lacking = _sources(report, tuple(_SOURCES), given=False)
-    return [Line("Not read", lacking)] if lacking else []
 
 
 def _sources(report: Report, sources: Iterable[str], *, given: bool) -> str:

@@ -8,7 +8,8 @@ from typing import Final
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
-from symphony_doctor.model.evidence import Evidence, Missing, State
+from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, Status
 from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._coverage import access_words
@@ -75,7 +76,7 @@ def _table(cluster: Cluster) -> list[str]:
 
 
 def _seen(node: Node, kinds: tuple[Kind, ...]) -> str:
-    missing = [found for kind in kinds if isinstance(found := _of(node, kind), Missing) and not found.is_absence]
+    missing = _lacking(node, kinds)
     if not missing:
         return "yes"
     worst = next((each for each in missing if each.state not in _UNASKED), missing[0])
@@ -83,22 +84,10 @@ def _seen(node: Node, kinds: tuple[Kind, ...]) -> str:
     return f"{part}{'not read' if worst.state in _UNASKED else worst.state.value}"
 
 
-def _of(holder: Node | Cluster, kind: Kind) -> Evidence[object]:
-    found: Evidence[object] = getattr(holder, kind.value)
-    return found
-
-
 def _reasons(cluster: Cluster, columns: int) -> Iterator[str]:
     """Yield each reason once, with the nodes that it holds for."""
-    nodes_by_why: dict[str, list[str]] = {}
-    for _, kinds, _ in _ROWS:
-        for node in cluster.nodes:
-            for kind in kinds:
-                found = _of(node, kind)
-                if isinstance(found, Missing) and not found.is_absence:
-                    names = nodes_by_why.setdefault(found.why, [])
-                    if node.name not in names:
-                        names.append(node.name)
+    pairs = ((each.why, node.name) for _, kinds, _ in _ROWS for node in cluster.nodes for each in _lacking(node, kinds))
+    nodes_by_why = by_key(dict.fromkeys(pairs))
     if nodes_by_why:
         yield ""
     for why, names in nodes_by_why.items():
@@ -107,9 +96,7 @@ def _reasons(cluster: Cluster, columns: int) -> Iterator[str]:
 
 def _blind(cluster: Cluster, checks: list[Check]) -> Iterator[tuple[str, list[str]]]:
     """Yield what would let checks decide, and the codes of those checks, the most checks first."""
-    by_hint: dict[str, list[str]] = {}
-    for check in checks:
-        by_hint.setdefault(_hint(cluster, check), []).append(one_line(check.code))
+    by_hint = by_key((_hint(cluster, check), one_line(check.code)) for check in checks)
     yield from sorted(by_hint.items(), key=lambda pair: (-len(pair[1]), pair[1]))
 
 
@@ -130,8 +117,11 @@ def _hint(cluster: Cluster, check: Check) -> str:
 
 def _is_missing(cluster: Cluster, kind: Kind) -> bool:
     holders = (cluster,) if kind in CLUSTER_KINDS else cluster.nodes
-    missing = [found for each in holders if isinstance(found := _of(each, kind), Missing) and not found.is_absence]
-    return bool(missing) or not holders
+    return not holders or any(_lacking(each, (kind,)) for each in holders)
+
+
+def _lacking(holder: Node | Cluster, kinds: tuple[Kind, ...]) -> list[Missing]:
+    return [found for kind in kinds if isinstance(found := getattr(holder, kind), Missing) and not found.is_absence]
 
 
 def _wrapped(text: str, columns: int, indent: int) -> list[str]:

@@ -15,6 +15,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.evidence import Reason
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import CopyState, NodeState, Overview, Placement
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.reports._coverage import counts
@@ -67,15 +68,11 @@ class Area(Struct, frozen=True):
 
 def areas_of(report: Report) -> tuple[Area, ...]:
     """Return the areas whose checks were selected."""
-    results: dict[str, list[CheckResult]] = {name: [] for name in (*AREAS, OTHER)}
-    for result in report.applicable:
-        results[area_of(result.code)].append(result)
-    findings: dict[str, list[ReportedFinding]] = {name: [] for name in results}
-    for found in report.findings:
-        if found.severity > Severity.INFO:
-            findings[area_of(found.code)].append(found)
+    results = by_key((area_of(each.code), each) for each in report.applicable)
+    findings = by_key((area_of(each.code), each) for each in report.findings if each.severity > Severity.INFO)
+    names = (name for name in (*AREAS, OTHER) if name in results)
     down = down_nodes(report)
-    areas = (_area(name, results[name], findings[name], report, down) for name in results if results[name])
+    areas = (_area(name, results[name], findings.get(name, []), report, down) for name in names)
     return tuple(_as_tried(each, results[each.name]) if each.name == "Load balancer" else each for each in areas)
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from symphony_doctor.compare import Difference, differences
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.configuration import Setting
+from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.reports._words import ascii_only, plural
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
@@ -28,9 +28,9 @@ def config_differences(cluster: Cluster) -> dict[str, tuple[Difference, ...]]:
     for file in FILES:
         comparable = _are_secrets_comparable(cluster, file)
         settings = {
-            node.name: tuple(each for each in seen if comparable or not each.secret)
+            node.name: tuple(each for each in seen.value.settings if comparable or not each.secret)
             for node in cluster.nodes
-            if (seen := _settings(node, file)) is not None
+            if isinstance(seen := _evidence(node, file), Seen)
         }
         unknown = {
             node.name: node.nats_config.value.unknown
@@ -46,7 +46,7 @@ def config_differences(cluster: Cluster) -> dict[str, tuple[Difference, ...]]:
 def _are_secrets_comparable(cluster: Cluster, file: str) -> bool:
     """Tell whether all fingerprints are of one key: bundles that were made apart may have one each."""
     found = (_evidence(node, file) for node in cluster.nodes)
-    return len({getattr(each.value, "fingerprints", "") for each in found if isinstance(each, Seen)}) <= 1
+    return len({each.value.fingerprints for each in found if isinstance(each, Seen)}) <= 1
 
 
 def unread_file_lines(cluster: Cluster, *, asked: bool = False) -> Iterator[str]:
@@ -113,11 +113,5 @@ def _cell(difference: Difference, node: str) -> str:
     return f"* {shown}" if difference.model is not None and node in difference.odd else shown
 
 
-def _settings(node: Node, file: str) -> tuple[Setting, ...] | None:
-    if file == FILES[0]:
-        return node.symphony_config.value.settings if isinstance(node.symphony_config, Seen) else None
-    return node.nats_config.value.settings if isinstance(node.nats_config, Seen) else None
-
-
-def _evidence(node: Node, file: str) -> Evidence[object]:
+def _evidence(node: Node, file: str) -> Evidence[SymphonyConfig | NatsConfig]:
     return node.symphony_config if file == FILES[0] else node.nats_config

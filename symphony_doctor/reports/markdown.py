@@ -7,10 +7,12 @@ from collections.abc import Iterator
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.reports._problems import Problem, problems_of, related_words, remedy_lines
 from symphony_doctor.reports._summary import footer, heading, made_by, mute_lines, one_line_verdict, verdict
 from symphony_doctor.reports._words import listing
+from symphony_doctor.reports.changes import finding_line
 from symphony_doctor.reports.probed import LEGEND, matrix
 
 _SPECIAL = re.compile(r"([\\`*_\[\]<>|~&])")
@@ -81,25 +83,19 @@ def to_paste(report: Report) -> str:
 
 
 def _servers(report: Report) -> Iterator[str]:
-    versions: dict[str, list[str]] = {}
-    for node in report.overview.nodes:
-        versions.setdefault(node.version or "unknown version", []).append(node.name)
+    versions = by_key((node.version or "unknown version", node.name) for node in report.overview.nodes)
     if versions:
         yield f"nats-server {'; '.join(f'{one_line(each)} on {listing(names)}' for each, names in versions.items())}"
 
 
 def _coverage(report: Report) -> str:
-    by_sources: dict[str, list[str]] = {}
-    for node in report.nodes:
-        by_sources.setdefault(", ".join(node.sources) or "nothing", []).append(node.name)
+    by_sources = by_key((", ".join(node.sources) or "nothing", node.name) for node in report.nodes)
     read_from = "; ".join(f"{sources} of {listing(names)}" for sources, names in by_sources.items()) or "nothing"
     undecided = [result.code for result in report.results_of(Status.SKIPPED) if result.unproven]
     return f"read: {read_from}" + (f"; skipped: {listing(undecided)}" if undecided else "")
 
 
 def _root(found: ReportedFinding) -> Iterator[str]:
-    finding = found.finding
-    where = f" (on {listing(finding.nodes)})" if finding.nodes else ""
-    yield f"{found.severity.word.upper()} {one_line(found.code)} {one_line(finding.title)}{where}"
-    for remedy in finding.remedies[:1]:
+    yield finding_line(found)
+    for remedy in found.finding.remedies[:1]:
         yield from (f"  {line}" for line in remedy_lines(remedy))

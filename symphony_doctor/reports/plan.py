@@ -10,6 +10,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import block_lines, blocks_of
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Risk, Severity
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import AnyStep
@@ -134,9 +135,7 @@ def _step(planned: PlannedStep, same: str) -> list[str]:
 
 def _declined(steps: Iterable[DeclinedStep]) -> Iterator[str]:
     """Yield the problems that stay, and once for all problems of a check that have the same reason why."""
-    alike: dict[tuple[str, str, str], list[str]] = {}
-    for each in steps:
-        alike.setdefault((each.code, each.action, each.reason), []).append(one_line(each.problem))
+    alike = by_key(((each.code, each.action, each.reason), one_line(each.problem)) for each in steps)
     for (code, action, reason), problems in alike.items():
         yield from (f"  {code} {problem}" for problem in problems[:_MOST_DECLINED])
         if len(problems) > _MOST_DECLINED:

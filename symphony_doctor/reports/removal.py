@@ -12,6 +12,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import cut_middle, first_few, join_names, plural, wrap
 from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatment
@@ -133,10 +134,7 @@ def balancer_advice(cluster: Cluster, node: Node | None, name: str) -> tuple[str
 
 def restore_advice(removal: Removal, backups: str) -> Iterator[str]:
     """Yield for each account with lost streams a sentence, and in a second line the command that restores them."""
-    lost: dict[str, list[str]] = {}
-    for each in removal.lost:
-        if not each.consumer:
-            lost.setdefault(each.account, []).append(each.stream)
+    lost = by_key((each.account, each.stream) for each in removal.lost if not each.consumer)
     for account, names in lost.items():
         options = (f"--account={account}", *(f"--stream={each}" for each in names))
         command = shell_line("symphony-doctor", "backup", "restore", backups, *options)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
-from textwrap import wrap
 from typing import Any, Final
 
 from msgspec import Struct
@@ -13,9 +12,11 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Consumer, Stream
+from symphony_doctor.model.lookup import by_key, reported_consumers
 from symphony_doctor.model.overview import FAULTY, Copy, CopyState, Placement
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._words import ascii_only, plural, shorten
 from symphony_doctor.reports.json_parts import json_parts
 
@@ -48,10 +49,10 @@ class StreamRow(Struct, frozen=True):
 
 def stream_rows(cluster: Cluster, placements: Iterable[Placement], chosen: Filter) -> tuple[StreamRow, ...]:
     """Return the streams chosen, by account and name."""
-    by_key = {(each.account, each.stream): each for each in placements}
+    placed = {(each.account, each.stream): each for each in placements}
     wanted = replicas_wanted(cluster.size)
     rows = (
-        StreamRow(stream, by_key[stream.account, stream.name], wanted if stream.config.is_file else None)
+        StreamRow(stream, placed[stream.account, stream.name], wanted if stream.config.is_file else None)
         for stream in cluster.streams
     )
     kept = (row for row in rows if _is_chosen(row, chosen))
@@ -73,21 +74,14 @@ def list_streams(
 ) -> str:
     """Return the streams as a table for each account; ``problems`` are said below: what could not be looked at."""
     nodes = [node.name for node in cluster.nodes]
-    by_account: dict[str, list[StreamRow]] = {}
-    for row in rows:
-        by_account.setdefault(row.stream.account, []).append(row)
     lines: list[str] = []
-    for account, streams in by_account.items():
+    for account, streams in by_key((row.stream.account, row) for row in rows).items():
         name = streams[0].stream.account_name
         lines.append(one_line(f"{name} ({shorten(account)})" if name else account))
         lines += [*_table(streams, nodes, width), ""]
     faulty = sum(row.is_faulty for row in rows)
     lines.append(f"{plural(len(rows), 'stream')}, {faulty} with a problem (!)" if rows else "no streams")
-    lines += (
-        line
-        for each in problems
-        for line in wrap(one_line(each), width, break_long_words=False, break_on_hyphens=False)
-    )
+    lines += (line for each in problems for line in wrap(one_line(each), width))
     return ascii_only("\n".join(lines)) + "\n"
 
 
@@ -164,10 +158,7 @@ def streams_json(cluster: Cluster, rows: tuple[StreamRow, ...]) -> Iterator[str]
     ``consumers`` are those that were read: of a server with more than ten thousand there are none.
     """
     nodes = [node.name for node in cluster.nodes]
-    consumers: dict[tuple[str, str], list[dict[str, Any]]] = {}
-    for node in cluster.nodes:
-        for each in node.jetstream.value.consumers if isinstance(node.jetstream, Seen) else ():
-            consumers.setdefault((each.account, each.stream), []).append(_consumer(each))
+    consumers = by_key(((each.account, each.stream), _consumer(each)) for each in reported_consumers(*cluster.nodes))
 
     def stream(row: StreamRow) -> dict[str, Any]:
         return _document(row, nodes) | {"consumers": consumers.get((row.stream.account, row.stream.name), [])}

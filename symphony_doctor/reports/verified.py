@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from symphony_doctor.formats.printable import one_line
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import Verified
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.reports._words import listing, plural
@@ -24,9 +25,7 @@ def verified_lines(verified: Verified | None) -> Iterator[tuple[str, str]]:
         yield "Compared only", f"{size_words(verified.unchecked)} are identical on several nodes. {hint}"
     if verified.alone:
         yield "Not compared", f"only one replica of {plural(verified.alone, 'stream')} was read"
-    by_reason: dict[str, list[str]] = {}
-    for account, stream, missing in verified.skipped:
-        by_reason.setdefault(missing.why, []).append(f"{stream} of {account}")
+    by_reason = by_key((missing.why, f"{stream} of {account}") for account, stream, missing in verified.skipped)
     for why, streams in list(by_reason.items())[:_MOST_REASONS]:
         yield "Not verified", one_line(f"{listing(streams, 2)}: {why}")
     if len(by_reason) > _MOST_REASONS:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import chain, repeat
 from typing import Final
 
@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import EvidenceEntry, Severity
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import NodeState, Overview
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._problems import Problem, Repair, clean_entry, place_of, problems_of
@@ -117,6 +118,8 @@ class _Nodes:
         single = len(problem.roots) == 1
         evidence = tuple(dict.fromkeys(clean_entry(entry) for root in problem.roots for entry in root.finding.evidence))
         rows = evidence if single else ()
+        worst_first = sorted(problem.explained, key=lambda item: -item.severity)
+        alike = by_key(((item.severity, item.code), item) for item in worst_first)
         return Card(
             number=number,
             head=Item(
@@ -136,9 +139,7 @@ class _Nodes:
             rows=rows[:_MOST_ROWS],
             more_rows=rows[_MOST_ROWS:],
             concerned=frozenset(one_line(name) for root in problem.roots for name in root.finding.nodes),
-            groups=tuple(
-                Group(tuple(map(self._item, items[:_MOST_ITEMS])), len(items)) for items in _by_code(problem.explained)
-            ),
+            groups=tuple(Group(tuple(map(self._item, items[:_MOST_ITEMS])), len(items)) for items in alike.values()),
             is_note=problem.is_note,
         )
 
@@ -157,13 +158,6 @@ class _Nodes:
 
     def _numbers(self, names: Iterable[str]) -> tuple[int, ...]:
         return tuple(sorted({self.places[name] for name in names}))
-
-
-def _by_code(explained: Iterable[ReportedFinding]) -> Iterator[list[ReportedFinding]]:
-    by_code: dict[tuple[int, str], list[ReportedFinding]] = {}
-    for item in explained:
-        by_code.setdefault((-item.severity, item.code), []).append(item)
-    yield from (by_code[key] for key in sorted(by_code, key=lambda key: key[0]))
 
 
 def _since(problem: Problem, overview: Overview, now: float) -> str:

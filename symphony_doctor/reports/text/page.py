@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections.abc import Sequence
 from typing import Final, TypeAlias
 
 from rich.cells import cell_len
@@ -19,6 +20,8 @@ SEVERITY_STYLES: Final = {
     Severity.INFO: "bold blue",
 }
 _NARROWEST: Final = 40
+_WORD: Final = re.compile("[^ ]* |[^ ]+")
+"""A word with the space after it."""
 
 
 class Page:
@@ -75,7 +78,7 @@ class Page:
         line: list[Span] = [(" " * indent, "")] if indent else []
         used, room = indent, self.width - (cell_len(end) + 2 if end else 0)
         is_start = True
-        for word, style in _words(spans):
+        for word, style in ((word, style) for text, style in spans for word in _WORD.findall(text)):
             length = cell_len(word)
             if not is_start and used + cell_len(word.rstrip()) > room:
                 self._end(line, used, end)
@@ -91,17 +94,6 @@ class Page:
             line.append((" " * max(gap, self.width - used - cell_len(end)), ""))
             line.append((end, "dim"))
         self._lines.append(tuple(line))
-
-
-def _words(spans: Iterable[Span]) -> Iterator[Span]:
-    """Yield the words of styled texts, each with the space after it."""
-    for text, style in spans:
-        start = 0
-        while start < len(text):
-            end = text.find(" ", start)
-            end = len(text) if end < 0 else end + 1
-            yield text[start:end], style
-            start = end
 
 
 def cut(text: str, width: int) -> str:
