@@ -142,9 +142,9 @@ def _items(value: object, decode: Convert) -> list[Any]:
     return found
 
 
-def _read_items(stream: JsonStream, item: Codec, decode: Convert) -> list[Any]:
+def _read_items(stream: JsonStream, item: Codec) -> list[Any]:
     if stream.peek() != "[":
-        decode(stream.value())  # raises with what is there
+        raise CodecError("a list", _found(stream.value()))
     found: list[Any] = []
     try:
         for _ in stream.items():
@@ -170,7 +170,7 @@ def _tuple(arguments: tuple[object, ...]) -> Codec:
         plain = Codec(
             _same if item.encode is _same else lambda value: [item.encode(each) for each in value],
             lambda value: tuple(_items(value, item.decode)),
-            lambda stream: stream.once(_read_items(stream, item, lambda value: _items(value, item.decode))),
+            lambda stream: stream.once(_read_items(stream, item)),
         )
         if arguments[0] is StreamDirectory:
             return _interned_codec(plain, codec(StreamConfig), stores.encode_streams, stores.read_streams)
@@ -213,7 +213,7 @@ def _frozenset(argument: object) -> Codec:
     return Codec(
         lambda value: sorted(item.encode(each) for each in value),
         lambda value: frozenset(_items(value, item.decode)),
-        lambda stream: frozenset(_read_items(stream, item, lambda value: _items(value, item.decode))),
+        lambda stream: frozenset(_read_items(stream, item)),
     )
 
 
@@ -229,17 +229,16 @@ def _union(arguments: tuple[object, ...]) -> Codec:
         raise TypeError(f"{arguments!r} cannot be told apart in a bundle")
     if not optional:
         return inner
+
+    def decode(value: object) -> object:
+        return None if value is None else inner.decode(value)
+
     return Codec(
         lambda value: None if value is None else inner.encode(value),
-        lambda value: None if value is None else inner.decode(value),
-        lambda stream: _null(stream, inner) if stream.peek() == "n" else inner.read(stream),
+        decode,
+        lambda stream: decode(stream.value()) if stream.peek() == "n" else inner.read(stream),
         inner.is_large,
     )
-
-
-def _null(stream: JsonStream, inner: Codec) -> object:
-    value = stream.value()
-    return None if value is None else inner.decode(value)
 
 
 def _class(kind: object) -> type:
@@ -263,11 +262,7 @@ def _tagged(classes: dict[type, Codec]) -> Codec:
         name, content = next(iter(value.items()))
         if name not in by_name:
             raise CodecError(f"one of {', '.join(by_name)}", "a different name")
-        try:
-            return by_name[name].decode(content)
-        except CodecError as error:
-            error.path = f".{name}{error.path}"
-            raise
+        return _at(name, by_name[name].decode, content)
 
     def read(stream: JsonStream) -> object:
         if stream.peek() != "{":
@@ -276,16 +271,16 @@ def _tagged(classes: dict[type, Codec]) -> Codec:
         for name in stream.fields():
             if found or name not in by_name:
                 raise CodecError(f"one of {', '.join(by_name)}", "a different name")
-            found.append(_at(name, by_name[name], stream))
+            found.append(_at(name, by_name[name].read, stream))
         return found[0] if found else decode({})
 
     return Codec(encode, decode, read, is_large=Missing in classes or any(each.is_large for each in by_name.values()))
 
 
-def _at(name: str, inner: Codec, stream: JsonStream) -> object:
+def _at(name: str, read: Convert, source: object) -> object:
     """Read the value of a field; an error names the field."""
     try:
-        return inner.read(stream)
+        return read(source)
     except CodecError as error:
         error.path = f".{name}{error.path}"
         raise
@@ -356,5 +351,5 @@ def _read_fields(stream: JsonStream, inners: dict[str, Codec], owner: str) -> di
     for name in stream.fields():
         if name not in inners or name in arguments:
             raise CodecError(f"only fields of {owner}", "an unknown field")
-        arguments[name] = _at(name, inners[name], stream)
+        arguments[name] = _at(name, inners[name].read, stream)
     return arguments

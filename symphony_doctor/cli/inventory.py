@@ -21,8 +21,8 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging, Mute, Threshold
 from symphony_doctor.sources.collect import public_address, server_address, ui_address
-from symphony_doctor.sources.files.reading import read_file
-from symphony_doctor.sources.inventory_file import find_inventory, read_raw
+from symphony_doctor.sources.files.reading import read_file, read_raw
+from symphony_doctor.sources.inventory_file import find_inventory
 from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address

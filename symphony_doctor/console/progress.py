@@ -20,6 +20,7 @@ from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.server import Route, Server
 from symphony_doctor.reports.progress import Read, Waiting, first_result, progress_lines
 from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.progress import Progress
 from symphony_doctor.sources.request import Request
 
 PATIENCE: Final = 0.5
@@ -31,7 +32,7 @@ _MANY_STREAMS: Final = 10_000
 """Streams from which on the checks take longer than ``PATIENCE``."""
 
 
-class ProgressBoard:
+class ProgressBoard(Progress):
     """What is waited for right now. Threads tell it too: each of its changes is a single one of a dictionary."""
 
     def __init__(

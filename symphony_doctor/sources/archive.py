@@ -16,8 +16,6 @@ from io import BytesIO
 from pathlib import Path
 from typing import IO, Any, Final, TypeAlias, cast
 
-from msgspec import Struct
-
 from symphony_doctor.bundles.manifest import (
     MANIFEST,
     SNAPSHOT,
@@ -51,13 +49,6 @@ _HEADERS: Final = 64 * 1024
 _UNPACK: Final = "If it is an archive of a node directory, unpack it and use --node DIR"
 
 
-class OpenedBundle(Struct, frozen=True):
-    """A bundle that was read to its end and is what its manifest says; ``snapshot`` was made of its evidence."""
-
-    manifest: Manifest
-    snapshot: Any
-
-
 Read: TypeAlias = Callable[[int], bytes]
 Make: TypeAlias = Callable[[Read, int], Any]
 """Makes the evidence of what is read of it, block by block, in a schema. Raises ``BundleError``."""
@@ -67,8 +58,8 @@ Visit: TypeAlias = Callable[[str, bytes], None]
 """Is given each file of a bundle: its name and its content."""
 
 
-def open_bundle(path: Path, make: Make, visit: Visit | None = None) -> OpenedBundle:
-    """Read a bundle whole and compare every file with the manifest. Raises ``BundleError``."""
+def open_bundle(path: Path, make: Make, visit: Visit | None = None) -> tuple[Manifest, Any]:
+    """Return the manifest and the evidence, after comparing every file with the manifest. Raises ``BundleError``."""
     try:
         with path.open("rb") as packed, gzip.open(packed, "rb") as file:
             if (kind := packing.packing_of(packed.peek(packing.HEAD))) not in {"gzip", None}:
@@ -85,7 +76,7 @@ def open_bundle(path: Path, make: Make, visit: Visit | None = None) -> OpenedBun
         raise BundleError("it is damaged or not a .tar.gz file") from None
 
 
-def _compared(files: Iterator[tuple[str, IO[bytes]]], make: Make, visit: Visit | None) -> OpenedBundle:
+def _compared(files: Iterator[tuple[str, IO[bytes]]], make: Make, visit: Visit | None) -> tuple[Manifest, Any]:
     name, content = next(files, ("", None))
     if name != MANIFEST or content is None:
         raise BundleError(f"its first file is not {MANIFEST}")
@@ -102,7 +93,7 @@ def _compared(files: Iterator[tuple[str, IO[bytes]]], make: Make, visit: Visit |
         raise BundleError(f"{min(expected)} from its {MANIFEST} is missing")
     if snapshot is None:
         raise BundleError(f"it has no {SNAPSHOT}")
-    return OpenedBundle(manifest, snapshot)
+    return manifest, snapshot
 
 
 def _made(content: IO[bytes], entry: FileEntry, make: Callable[[Read], Any] | None, visit: Visit | None) -> Any:  # noqa: ANN401

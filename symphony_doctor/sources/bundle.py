@@ -43,12 +43,11 @@ def read_bundle(path: Path, visit: Visit | None = None) -> Bundle:
     if not stat.S_ISREG(status.st_mode):
         raise InputError(f"{path} is not a file. Expected a bundle from `symphony-doctor bundle collect`")
     try:
-        opened = open_bundle(path, partial(_snapshot, _limits(status.st_size)), visit)
+        manifest, snapshot = open_bundle(path, partial(_snapshot, _limits(status.st_size)), visit)
     except BundleError as error:
         raise InputError(f"cannot read the bundle {path}: {error}") from None
-    snapshot: Snapshot = opened.snapshot
-    marked = tuple(_marked(each, opened.manifest.fingerprints) for each in snapshot.observations)
-    return Bundle(path, opened.manifest, replace(snapshot, observations=marked))
+    marked = tuple(_marked(each, manifest.fingerprints) for each in snapshot.observations)
+    return Bundle(path, manifest, replace(snapshot, observations=marked))
 
 
 _MOST: Final[Mapping[str, tuple[int, int]]] = {

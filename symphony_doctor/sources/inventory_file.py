@@ -13,13 +13,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from symphony_doctor.errors import InputError
-from symphony_doctor.model.evidence import Missing
-from symphony_doctor.sources.files.reading import read_text
-
 NAME = "symphony-doctor.toml"
-
-_LIMIT = 1024 * 1024
 
 
 class FoundInventory(Struct, frozen=True):
@@ -58,11 +52,3 @@ def _refusal(status: os.stat_result) -> str:
     if status.st_mode & stat.S_IWOTH:
         return "all users can write to it"
     return ""
-
-
-def read_raw(path: Path, option: str) -> bytes:
-    """Read a file that ``said`` names; raises ``InputError``."""
-    found = read_text(path, _LIMIT)
-    if isinstance(found, Missing):
-        raise InputError(f"{option}: {found.why}")
-    return found.value

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.certificate import Port
-from symphony_doctor.model.client_path import ClientPath
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import DEFAULT_UI_PORT, LOOPBACK_HOSTS
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources import http, ports
@@ -133,8 +133,7 @@ class _Network:
         from symphony_doctor.sources.path_targets import find_targets  # noqa: PLC0415
 
         cluster = request.outline([*self._files, *self.found])
-        balancers = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
-        targets = find_targets(cluster, request.urls, self._outside, served_here(balancers))
+        targets = find_targets(cluster, request.urls, self._outside, served_here(items_of(cluster.load_balancers)))
         accepted = {
             (each.source, each.means) for each in self.found if isinstance(each, UsedAccess) and not each.failure
         }
@@ -142,11 +141,11 @@ class _Network:
         walk = partial(Walker(cluster, self._tls, user, request.seconds).walk_all, targets)
         servers = {each.server_id for each in self.found if isinstance(each, ServerAnswers)}
 
-        async def paths() -> Evidence[tuple[ClientPath, ...]]:
+        async def paths() -> WalkedPaths:
             found = await (request.session.paths(servers, walk) if request.session else walk())
-            return Seen(found, "connections")
+            return WalkedPaths(Seen(found, "connections"))
 
-        self.found.append(WalkedPaths(await self._do("clients", "connecting", request.seconds, paths, _itself)))
+        self.found.append(await self._do("clients", "connecting", request.seconds, paths, WalkedPaths))
 
     def _deadline(self) -> Deadline:
         return Deadline.after(self._request.seconds)
@@ -229,7 +228,7 @@ class _Network:
     async def _ui(self, address: Address) -> None:
         asking = partial(http.ask, address, self._reading.fingerprint, self._deadline(), self._known_greeting)
         what = f"reading the health from {address.text}"
-        ui = await self._do("UI ports", what, self._request.seconds, asking, _itself)
+        ui = await self._do("UI ports", what, self._request.seconds, asking, lambda why: why)
         self.found.append(UiAnswers(address.directory or "", ui, address.client or ""))
 
     async def _find_peer_uis(self) -> None:
@@ -302,7 +301,3 @@ class _Network:
         port = ports.websocket_of_server(answers, self._outside)
         if port is not None:
             self._port(port)
-
-
-def _itself(missing: Missing) -> Missing:
-    return missing

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
-from symphony_doctor.model.configuration import NatsConfig, RouteAddress
+from symphony_doctor.model.configuration import RouteAddress
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.listeners import DEFAULT_UI_PORT, LOOPBACK_HOSTS
 from symphony_doctor.sources.discovery.container import AddressMap
@@ -37,10 +37,7 @@ def client_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Ad
     every = list(files)
     found = []
     for each in every:
-        if isinstance(each.nats_config, Seen):
-            client = each.nats_config.value.client
-            if client is None:
-                continue
+        if isinstance(each.nats_config, Seen) and (client := each.nats_config.value.client) is not None:
             place = outside.place(each.directory, _client_host(each, every, outside), client.port)
             if place is not None and client.port > 0:
                 found.append(Address(*place, each.directory))
@@ -81,9 +78,7 @@ def ui_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Addres
     only one.
     """
     every = list(files)
-    hosts = {
-        route.host for each in every if isinstance(each.nats_config, Seen) for route in _routes(each.nats_config.value)
-    }
+    hosts = {route.host for each in every for route in _routes(each)}
     here = "127.0.0.1" if hosts and hosts <= LOOPBACK_HOSTS else None
     found = []
     for each in every:
@@ -114,9 +109,8 @@ def _host_of(node: NodeFiles, files: list[NodeFiles]) -> str | None:
     elsewhere = {
         (route.host, route.port)
         for other in files
-        if other is not node and isinstance(other.nats_config, Seen) and other.nats_config.value.cluster
-        for route in other.nats_config.value.cluster.routes
-        if port is None or route.port == port
+        for route in _routes(other)
+        if other is not node and port in {None, route.port}
     }
     name = config.server_name.value.lower() if config.server_name else None
     named = {host for host, _ in elsewhere if name is not None and host.partition(".")[0].lower() == name}
@@ -135,12 +129,12 @@ def route_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> tuple[tu
         dict.fromkeys(
             (route.host, route.port)
             for each in files
-            if isinstance(each.nats_config, Seen)
-            for route in _routes(each.nats_config.value)
+            for route in _routes(each)
             if not outside.is_for_itself(each.directory, route.host)
         )
     )
 
 
-def _routes(config: NatsConfig) -> tuple[RouteAddress, ...]:
-    return config.cluster.routes if config.cluster else ()
+def _routes(node: NodeFiles) -> tuple[RouteAddress, ...]:
+    cluster = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
+    return cluster.routes if cluster else ()

@@ -17,6 +17,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
 from symphony_doctor.model.load_balancer import Forwarding, Layer, ProxyListener, Service
+from symphony_doctor.model.lookup import route_addresses
 from symphony_doctor.sources.discovery.container import AddressMap
 
 READY: Final = "/api/v1/ready"
@@ -175,8 +176,7 @@ def _host(address: str | None) -> str:
 
 
 def _route_hosts(node: Node, cluster: Cluster) -> list[str]:
-    routes = (each.configured_routes.value for each in cluster.nodes if isinstance(each.configured_routes, Seen))
-    return [_host(route.address) for every in routes for route in every if route.targets == (node.name,)]
+    return [_host(each) for each in route_addresses(cluster, node.name)]
 
 
 def _shares_loopback(node: Node, cluster: Cluster) -> bool:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
@@ -20,8 +20,8 @@ _LET_GO: Final = 0.3
 INTERRUPTED: Final = Missing.of(Reason.INTERRUPTED)
 
 
-class Progress(Protocol):
-    """Is told what a gathering waits for; from any thread, and it must not block."""
+class Progress:
+    """Is told what a gathering waits for; from any thread, and it must not block. This base ignores all."""
 
     def begins(self, who: str, what: str, seconds: float = 0.0) -> None:
         """Say that ``what`` is waited for: of the node with that directory or address, ``seconds`` at the most."""
@@ -36,21 +36,7 @@ class Progress(Protocol):
         """Report a first result: a server with its routes, or why an address has none that can be asked."""
 
 
-class _Nobody:
-    def begins(self, who: str, what: str, seconds: float = 0.0) -> None:
-        pass
-
-    def counts(self, who: str, files: int, share: float) -> None:
-        pass
-
-    def ends(self, who: str, what: str) -> None:
-        pass
-
-    def finds(self, server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) -> None:
-        pass
-
-
-NO_PROGRESS: Final[Progress] = _Nobody()
+NO_PROGRESS: Final = Progress()
 
 
 class ProgressControl(Struct, frozen=True):
@@ -78,7 +64,7 @@ class ProgressControl(Struct, frozen=True):
         who: str,
         what: str,
         seconds: float,
-        work: Callable[[], Coroutine[Any, Any, T]],
+        work: Callable[[], Awaitable[T]],
         instead: Callable[[Missing], T],
     ) -> T:
         """Do one piece of the work, ``seconds`` at the most; return ``instead`` where it is interrupted.
@@ -90,7 +76,7 @@ class ProgressControl(Struct, frozen=True):
         with self.telling(who, what, seconds):
             if self.stop is None:
                 return await work()
-            return await _first(asyncio.create_task(work()), self.stop, instead)
+            return await _first(asyncio.ensure_future(work()), self.stop, instead)
 
     async def pause(self, seconds: float) -> bool:
         """Wait so long, or until it is over; tell whether it is."""
@@ -104,8 +90,8 @@ class ProgressControl(Struct, frozen=True):
             return False
 
 
-async def _first(task: asyncio.Task[T], stop: asyncio.Event, instead: Callable[[Missing], T]) -> T:
-    halt = asyncio.create_task(stop.wait())
+async def _first(task: asyncio.Future[T], stop: asyncio.Event, instead: Callable[[Missing], T]) -> T:
+    halt: asyncio.Future[Any] = asyncio.create_task(stop.wait())
     try:
         await asyncio.wait({task, halt}, return_when=asyncio.FIRST_COMPLETED)
         return task.result() if task.done() else instead(INTERRUPTED)

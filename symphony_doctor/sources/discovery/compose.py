@@ -21,12 +21,12 @@ from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.services import compose_file
 from symphony_doctor.formats.services.compose_file import NAMES, OVERRIDES
 from symphony_doctor.formats.services.interpolation import interpolate, raw_templates_of, templates_of, values_of
-from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.container import Container, Mounted
 from symphony_doctor.sources.discovery.docker import Docker
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, Search, directories_in
 from symphony_doctor.sources.files.file_system import LOCAL
-from symphony_doctor.sources.files.reading import is_directory, read_text, text_of
+from symphony_doctor.sources.files.reading import is_directory, read_raw, read_text, text_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 _VOLUMES = "/var/lib/docker/volumes"
@@ -170,12 +170,7 @@ def _resolved(written: Iterable[tuple[str, str]], variables: Mapping[str, str]) 
 
 
 def _described(files: _Files, project: str, docker: Docker, search: Search) -> compose_file.Project:
-    contents = []
-    for path in files.paths:
-        found = read_text(path, _LIMIT)
-        if isinstance(found, Missing):
-            raise InputError(f"--docker: {found.why}")
-        contents.append((found.value, str(path)))
+    contents = [(read_raw(path, "--docker", _LIMIT), str(path)) for path in files.paths]
     try:
         variables = {**files.variables, **({"COMPOSE_PROJECT_NAME": project} if project else {})}
         read_other = partial(_read_other, files.directory)

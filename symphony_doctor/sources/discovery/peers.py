@@ -17,6 +17,7 @@ from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
 from symphony_doctor.sources.discovery.search import FILES, Search
 from symphony_doctor.sources.discovery.systemd import units
@@ -98,13 +99,10 @@ class _PeerSearch:
 
     async def follow(self, routes: Iterable[tuple[str, int]]) -> None:
         """Find the nodes at some route addresses, and then those that their routes name."""
-        ports: dict[str, set[int]] = {}
-        for host, port in routes:
-            if host not in LOOPBACK_HOSTS and is_host_name(host):
-                ports.setdefault(host, set()).add(port)
+        ports = by_key((host, port) for host, port in routes if host not in LOOPBACK_HOSTS and is_host_name(host))
         await asyncio.gather(*(self._visit(host, each) for host, each in ports.items()))
 
-    async def _visit(self, name: str, ports: set[int]) -> None:
+    async def _visit(self, name: str, ports: list[int]) -> None:
         if not await self.is_new(name):
             return
         host = replace(self._login, host=name)

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import errno
 import importlib
-from collections.abc import Generator, Iterator
-from contextlib import contextmanager
-from typing import IO, Final
+from collections.abc import Generator
+from typing import IO, Final, cast
 
 HEAD: Final = 512
 """Bytes at the beginning of a file that tell its format."""
@@ -58,18 +57,14 @@ def unpack(packed: IO[bytes], packing: str, size: int) -> Generator[bytes]:
         raise EOFError from error
 
 
-@contextmanager
-def _opened(packed: IO[bytes], packing: str) -> Iterator[IO[bytes]]:
+def _opened(packed: IO[bytes], packing: str) -> IO[bytes]:
     if packing == "zip":
-        with _only_file(packed) as file:
-            yield file
-        return
+        return _only_file(packed)
     try:
         module = importlib.import_module(_MODULES[packing])
     except (KeyError, ImportError):
         raise refusal(f"it is packed with {packing}") from None
-    with module.open(packed, "rb") as file:
-        yield file
+    return cast("IO[bytes]", module.open(packed, "rb"))
 
 
 def _only_file(packed: IO[bytes]) -> IO[bytes]:

@@ -10,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from symphony_doctor.errors import InputError
 from symphony_doctor.formats.encodings import as_utf8
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 
@@ -46,6 +47,14 @@ def read_text(path: Path | str, limit: int) -> Evidence[bytes]:
     """
     found = read_file(path, limit)
     return found if isinstance(found, Missing) else Seen(as_utf8(found.value), found.where)
+
+
+def read_raw(path: Path, option: str, limit: int = 1024 * 1024) -> bytes:
+    """Read a text file that an option names. Raises ``InputError``."""
+    found = read_text(path, limit)
+    if isinstance(found, Missing):
+        raise InputError(f"{option}: {found.why}")
+    return found.value
 
 
 def read_files(folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:

@@ -110,11 +110,11 @@ class Inquiry:
         self._asked = {key: each.with_clients(clients.get(key)) for key, each in self._asked.items()}
         await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, holders), lambda _: None)
         await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, holders), lambda _: None)
-        if self._pack is None:
+        if (packing := self._pack) is None:
             why = next((each.connection for each in reached if isinstance(each.connection, Missing)), None)
             pack = ResolverPack(why or Missing.of(Reason.NOT_GIVEN, detail="server that responds"))
         else:
-            pack = await do("resolvers", "reading account JWTs", seconds, partial(_one, self._pack), ResolverPack)
+            pack = await do("resolvers", "reading account JWTs", seconds, lambda: packing, ResolverPack)
         if (profiles := self._reading.profiles) is not None:
             fetching = partial(profiles.fetch, self._connections, self._asked, self._seconds)
             await do("servers", "taking profiles", 0.0, fetching, lambda _: None)
@@ -290,10 +290,6 @@ class Inquiry:
 
 async def _all(tasks: Iterable[asyncio.Task[None]]) -> None:
     await asyncio.gather(*tasks)
-
-
-async def _one(task: asyncio.Task[ResolverPack]) -> ResolverPack:
-    return await task
 
 
 def _attributed(

@@ -24,7 +24,7 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
-from symphony_doctor.sources.files.reading import read_file, read_text
+from symphony_doctor.sources.files.reading import read_file, read_raw, read_text
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.sources.tls_context import client_context
 
@@ -168,10 +168,7 @@ def _unusable(certificate: Path, key: Path | None, error: OSError | ValueError) 
 
 def creds_file(path: Path, option: str = "--creds") -> Credentials:
     """Check that a .creds file is there, readable and holds a JWT and a seed; raise ``InputError``."""
-    found = read_text(path, _LIMIT)
-    if isinstance(found, Missing):
-        raise InputError(f"{option}: {found.why}")
-    user = _user(found.value.decode("utf-8", "replace"))
+    user = _user(read_raw(path, option).decode("utf-8", "replace"))
     if isinstance(user, str):
         raise InputError(
             f"{option}: {path} is not a valid credentials file: {user}. Expected a NATS USER JWT and a USER NKEY SEED "
@@ -243,10 +240,7 @@ def _again(path: Path) -> str:
 
 def nkey_file(path: Path, option: str = "--nkey") -> Credentials:
     """Check that an nkey file is there, readable and holds the seed of a user; raise ``InputError``."""
-    found = read_text(path, _LIMIT)
-    if isinstance(found, Missing):
-        raise InputError(f"{option}: {found.why}")
-    if not nkey.seeds_of(found.value.decode("utf-8", "replace"), nkey.Kind.USER):
+    if not nkey.seeds_of(read_raw(path, option).decode("utf-8", "replace"), nkey.Kind.USER):
         raise InputError(f"{option}: {path} contains no nkey seed. Expected the seed of a user, which begins with SU")
     return Credentials(nkey_file=path, label=str(path))
 

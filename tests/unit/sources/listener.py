@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
+from symphony_doctor.sources.progress import Progress
 
-class Listener:
+
+class Listener(Progress):
     """Writes down what it is told, and sets ``stop`` at something that begins."""
 
     def __init__(self, stop_at: str = "", stop: asyncio.Event | None = None) -> None:

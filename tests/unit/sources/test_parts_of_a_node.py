@@ -29,7 +29,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.observation import NodeFiles
-from symphony_doctor.sources.progress import ProgressControl
+from symphony_doctor.sources.progress import Progress, ProgressControl
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import judge
 
@@ -316,21 +316,15 @@ def test_a_stream_is_not_missing_where_its_account_was_not_listed(cluster: Path,
 def test_an_interrupt_shows_what_was_read(cluster: Path) -> None:
     stop, go_on = asyncio.Event(), threading.Event()
 
-    class Stopping:
+    class Stopping(Progress):
         """Interrupts once some files were read, and lets no more be read."""
 
         def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
             self.loop = loop
 
-        def begins(self, who: str, what: str, seconds: float = 0.0) -> None: ...
-
-        def counts(self, who: str, files: int, share: float) -> None:  # noqa: ARG002 - the protocol's
+        def counts(self, who: str, files: int, share: float) -> None:  # noqa: ARG002 - of the base
             self.loop.call_soon_threadsafe(stop.set)
             go_on.wait(60)
-
-        def ends(self, who: str, what: str) -> None: ...
-
-        def finds(self, server: object, routes: object) -> None: ...
 
     async def gathered() -> NodeFiles:
         request = Request(
