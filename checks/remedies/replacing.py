@@ -179,4 +179,4 @@ def form_again(nodes: Iterable[Node]) -> Remedy:
             node=node.name,
         )
     steps = while_stopped((node.name for node in every), *commands, stop="all nodes", start="all nodes")
-    return Remedy("Correct the routes, and let the meta group form again", steps, Risk.DISRUPTIVE)
+    return Remedy("Correct the routes, and let the meta group form again", tuple(steps), Risk.DISRUPTIVE)

@@ -128,11 +128,12 @@ def refill(cluster: Cluster, stream: Stream) -> Remedy:
         for each in (1, stream.config.num_replicas)
     )
     # a server that is given the stream again before it has deleted its copy keeps the old messages
+    commands: list[AnyStep] = [down, Pause(10), back]
     return Remedy(
         f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back. "
         + ("Stop its publishers first. " if is_interest else "")
         + f"Use credentials of account {owner(cluster, stream.account)}",
-        (down, Pause(10), back),
+        tuple(commands),
         Risk.DISRUPTIVE,
     )
 

@@ -74,8 +74,13 @@ class JoinPlan(Struct, frozen=True):
                 return f"the configuration of {old.name} was edited"
             if old.is_member != new.is_member:
                 return f"{old.name} has {'joined' if new.is_member else 'left'} the cluster"
-        shown = {each.key for each in self.losses}
-        return next((each.text for each in now.losses if each.key not in shown), "")
+        shown = self.loss_texts
+        return next((text for key, text in now.loss_texts.items() if key not in shown), "")
+
+    @property
+    def loss_texts(self) -> dict[tuple[str, str], str]:
+        """Return the description of each loss, by account and name."""
+        return {each.key: each.text for each in self.losses}
 
 
 async def plan_join(

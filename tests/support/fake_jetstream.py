@@ -13,7 +13,6 @@ from types import SimpleNamespace
 import nats.errors
 
 from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Entry, chunks_of, entries_of
-from symphony_doctor.model import timing
 from symphony_doctor.polling import now
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.testing.parts import NOW, USER
@@ -206,7 +205,8 @@ class FakeServers:
         return stream.consumer(name)
 
     def _is_uploading(self):
-        return self.upload is not None and now() < self.upload.at + timing.RESTORE_STALLED
+        # a server gives up a restore after 5 s without a chunk (jetstream_api.go, activityInterval)
+        return self.upload is not None and now() < self.upload.at + 5
 
     def _receive(self, chunk):
         if not self._is_uploading():

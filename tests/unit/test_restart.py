@@ -214,7 +214,7 @@ def test_a_healthy_cluster_is_diagnosed_once(monkeypatch: pytest.MonkeyPatch, tm
         reports.append(1)
         return healthy(3)
 
-    monkeypatch.setattr("symphony_doctor.workflows.diagnose.cluster_of", cluster_of)
+    monkeypatch.setattr("symphony_doctor.workflows.second_sample.cluster_of", cluster_of)
     options = RepairOptions(yes=True, restart=True, journal=tmp_path)
     report, has_failed = asyncio.run(diagnose_and_repair(open_frame(Request(), options), ()))
     assert report.roots == ()

@@ -29,7 +29,7 @@ from symphony_doctor.engine.run import run
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.blocks import blocks_of
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.jetstream import Delivery
 from symphony_doctor.model.steps import AnyStep, Nats
 from symphony_doctor.safety.node_store import StreamKey
@@ -91,7 +91,8 @@ def pastes(cluster: Cluster, account: str, system: str, store: str) -> Iterator[
     every = [StreamKey(account, name) for name in STREAMS]
     # without the streams that have newer settings, it is the form for all versions
     for known in (healthy(), cluster):
-        yield Paste((backups.back_up_account(known, account, STREAMS, None), *backups.require_backups(every)))
+        (saving,) = backups.back_up_streams("", known, Node("node1"), every, whole_accounts=True)
+        yield Paste((replace(saving, heading="", node=None, account=None), *backups.require_backups(every)))
     for name in ("KV_plain", "KV_own", "silent", "fast"):
         yield edit(name, "--replicas", "num_replicas", 3)
     for name in ("KV_own", "orders", "atomic"):
