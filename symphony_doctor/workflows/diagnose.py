@@ -110,7 +110,9 @@ async def diagnose_with_snapshot(
 async def _diagnose_once(sampler: Sampler, codes: Collection[str], problems: Iterable[str]) -> tuple[Report, Cluster]:
     found = await sampler.judge(codes)
     cluster, judging = found.cluster, sampler.request.judging
-    surroundings = surroundings_of(sampler.request, cluster)
+    # only remedies need the search for the nodes' services
+    has_findings = any(each.findings for each in found.outcomes)
+    surroundings = surroundings_of(sampler.request, cluster) if has_findings else None
     with checking_notice(cluster):
         report = report_of(
             found.outcomes, cluster, later=found.later, problems=problems, judging=judging, surroundings=surroundings
