@@ -94,7 +94,7 @@ class Restarter:
         ``command`` runs while a node is down. The nodes that have ``begun`` were stopped by an earlier call, which has
         also run the command: they are only started and awaited.
         """
-        left = list(names)
+        left, known = list(names), _missing_accounts(self._frame.report)
         while left:
             name = self.current = in_order(self.cluster, left, begun)[0]
             left.remove(name)
@@ -106,6 +106,15 @@ class Restarter:
             else:
                 await self._restart(name, "" if name in begun else command, is_up_enough=is_up_enough)
             self.note(name, Phase.DONE)
+        await self._await_accounts(_missing_accounts(self._frame.report) - known)
+
+    async def _await_accounts(self, missing: set[str]) -> None:
+        """Wait for the accounts that were created while a node was down. Its resolver gets them at its next sync."""
+        if not missing:
+            return
+        self.tell(f"Waiting up to {self.within:g} s until all nodes have {plural(len(missing), 'new account')} ...")
+        if not await self._frame.wait_for(lambda report: missing.isdisjoint(_missing_accounts(report)), self.within):
+            self.tell("Some nodes still lack new accounts. `symphony-doctor run` shows the repair")
 
     async def _restart(self, name: str, command: str, *, is_up_enough: bool) -> None:
         operation, shell = operation_for(_node(self.cluster, name), command), self._shell(name)
@@ -367,6 +376,10 @@ def _unhealthy(report: Report) -> dict[str, tuple[str, ...]]:
         for item in report.findings
         if item.severity >= Severity.ERROR and item.code in _HEALTH
     }
+
+
+def _missing_accounts(report: Report) -> set[str]:
+    return {each.id for each in report.findings if each.code == "AC001"}
 
 
 def _concerns(report: Report, name: str) -> bool:

@@ -18,6 +18,8 @@ from symphony_doctor.changes.restarter import Restarter, in_order
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.finding import Finding, Severity, Subject
+from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Health
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.recovery import is_reporting, lagging, losses
@@ -167,3 +169,13 @@ def test_the_gate_asks_again_if_a_server_fails_to_respond_once(tmp_path) -> None
     blind = frame.remember(changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS)))
     assert left(blind, "node2", Consent()) == {Ground.UNKNOWN}
     assert run(frame.objections(["node2"], Operation.RESTART, Consent())) == ()
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_an_account_that_went_missing_during_the_restart_is_awaited(tmp_path, is_new) -> None:
+    finding = Finding("The JWT is missing", "", Subject("account", "A"), ("node1",), (), ())
+    lacking = replace(NO_FINDINGS, findings=(ReportedFinding("a", "AC001", "", Severity.ERROR, finding, None, ""),))
+    reports = [lacking, lacking, NO_FINDINGS]
+    frame = MadeFrame(tmp_path, (NO_FINDINGS if is_new else lacking, healthy()), lambda: (reports.pop(0), healthy()))
+    run(Restarter(Change(frame), Consent()).in_turn(["node1"], begun=["node1"]))
+    assert len(reports) == (0 if is_new else 2)
