@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.changes.frame import Change
 from symphony_doctor.changes.journal import Journal
