@@ -19,7 +19,7 @@ CONSTANTS = {
     "Directory of a node: entries": "sources.files.file_system.MOST_ENTRIES",
     "Credentials, nkey, certificate or key: size": "sources.nats.credentials._LIMIT sources.node.certificates._LIMIT",
     "Context of the `nats` command line: size": "sources.nats.context._LIMIT",
-    "Inventory: size": "sources.inventory_file._LIMIT",
+    "Inventory: size": "sources.files.reading._OPTION_FILE_LIMIT",
     "Inventory: dots in a line": "formats.inventory._MOST_DOTS",
     "Report for `--baseline` or `compare`: size": "cli.baseline._LIMIT",
     "Compose file or `.env`: size": "sources.discovery.compose._LIMIT",

@@ -49,7 +49,10 @@ def read_text(path: Path | str, limit: int) -> Evidence[bytes]:
     return found if isinstance(found, Missing) else Seen(as_utf8(found.value), found.where)
 
 
-def read_raw(path: Path, option: str, limit: int = 1024 * 1024) -> bytes:
+_OPTION_FILE_LIMIT = 1024 * 1024
+
+
+def read_raw(path: Path, option: str, limit: int = _OPTION_FILE_LIMIT) -> bytes:
     """Read a text file that an option names. Raises ``InputError``."""
     found = read_text(path, limit)
     if isinstance(found, Missing):
