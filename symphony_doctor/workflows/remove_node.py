@@ -300,7 +300,11 @@ class NodeRemoval:
             self._book.update(f"stop {name}", is_emptied=True)
 
         await Restarter(self._change, self._consent, note=before_stop).control(self._frame.shells[name], Operation.STOP)
-        removal = await self._replan(lambda found: not found.is_up)
+        try:
+            removal = await self._replan(lambda found: not found.is_up)
+        except RepairRefused as error:
+            advice = f"Start {name} again too: it is still a peer, and streams in memory can need it to elect a leader."
+            raise RepairRefused(f"{error}\n{advice}") from None
         if removal.is_up:
             raise RepairFailed(f"{name} is still up. Specify the command that stops it with --service")
         return removal

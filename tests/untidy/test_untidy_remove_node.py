@@ -118,8 +118,11 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
                 stopped = await commands.run(command)
                 assert (stopped.status, "remove the peer ..." in stopped.output) == (1, False)
                 assert {node.name: node.pid for node in one.lab.nodes} == before | {"node2": None, name: None}
-                await one.lab.start_node("node2")
-                await sample_data.wait_settled(one.lab, sorted(before.keys() - {name}), within=audit.WITHIN)
+                assert f"Start {name} again too" in stopped.output
+                print("copies of TASKS that are left:", *(await reading.replicas(one.lab))["alice", "TASKS"])  # noqa: T201
+                for each in ("node2", name):
+                    await one.lab.start_node(each)
+                await sample_data.wait_settled(one.lab, sorted(before), within=audit.WITHIN)
                 assert (await commands.run(command)).status == 0
             assert [each.name for each in one.lab.nodes if each.pid is None] == [name]
             _expect_replicated_consumers(one)
