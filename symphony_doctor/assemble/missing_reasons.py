@@ -17,7 +17,7 @@ def missing_from_config(node: Node, key: str) -> Missing:
 
 
 def as_unknown(missing: Missing) -> Missing:
-    """Turn an absence into a lack: a file that is not there tells nothing of what the node would be configured with."""
+    """Treat an absent file as unreadable, because the node's settings are then unknown."""
     return replace(missing, state=State.UNREADABLE) if missing.is_absence else missing
 
 

@@ -49,7 +49,7 @@ class Declined(DoctorError):  # noqa: N818 - named by what it is
 
 
 class Outdated(DoctorError):  # noqa: N818 - named by what it is
-    """The cluster is no longer as the plan assumed, so the plan was not applied."""
+    """The cluster changed after planning, so the plan was not applied."""
 
     exit_code = 1
 

@@ -203,7 +203,7 @@ class Restarter:
         gate = Gate(before[1])
         is_excused = is_repair and (_concerns(before[0], name) or not gate.has_quorum or not gate.serves((name,)))
         wait = _Recovery(name, before, former, self.within, compares=not is_excused)
-        told, renewed, obstacle = 0.0, set[tuple[str, str, str]](), ""
+        reported_at, renewed, obstacle = 0.0, set[tuple[str, str, str]](), ""
         await asyncio.sleep(1)
         async for attempt in polling.poll(every=1):
             obstacle = wait.obstacle(await self._frame.diagnose(), is_up_enough=is_up_enough)
@@ -215,8 +215,8 @@ class Restarter:
                 break
             if wait.is_stalled:
                 await self._renew_leaders(name, renewed)
-            if attempt.waited > told + _PROGRESS:
-                told = attempt.waited
+            if attempt.waited > reported_at + _PROGRESS:
+                reported_at = attempt.waited
                 self.tell(f"{name}: waiting: {obstacle or 'it has findings from before the restart'}")
         if still_runs(self.cluster, name, former):
             raise RestartFailed(f"{name} was not restarted. {_wrong_service(self._shell(name), 'restart')}")

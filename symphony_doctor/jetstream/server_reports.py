@@ -100,7 +100,7 @@ class StreamRecord(Struct, frozen=True):
 
 
 class ServerState(Struct, frozen=True):
-    """What one server reports of itself, and of the meta group."""
+    """The state of one server, and its view of the meta group."""
 
     name: str
     id: str

@@ -90,7 +90,7 @@ async def request(
         except nats.errors.NoRespondersError:
             last = "no responders"
         except nats.errors.TimeoutError:
-            pass  # an earlier error says more
+            pass  # keep the earlier, more specific error
         else:
             answer: Config = json.loads(message.data)
             error = answer.get("error")

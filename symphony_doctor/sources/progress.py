@@ -21,7 +21,7 @@ INTERRUPTED: Final = Missing.of(Reason.INTERRUPTED)
 
 
 class Progress:
-    """Is told what a gathering waits for; from any thread, and it must not block. This base ignores all."""
+    """A receiver of progress events from any thread. Its methods must not block. This base class ignores them."""
 
     def begins(self, who: str, what: str, seconds: float = 0.0) -> None:
         """Say that ``what`` is waited for: of the node with that directory or address, ``seconds`` at the most."""

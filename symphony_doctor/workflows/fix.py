@@ -106,8 +106,8 @@ class Repair:
     async def in_rounds(self, report: Report, chosen: Sequence[Check]) -> Report:
         """Repair and restart, and return the last report of the ``chosen`` checks.
 
-        With ``--restart`` this goes on as long as it helps: a node that is back can have faults that nobody saw, and
-        what was refused may be possible now.
+        With ``--restart``, repeat while there is progress. A restarted node can reveal further faults, and
+        a refused step can become possible.
         """
         frame, known, was_restarted = self._frame, set[str](), False
         unchosen = {each.code for each in frame.checks} - {each.code for each in chosen}

@@ -57,7 +57,7 @@ def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
     inspected: set[str | None] = set()
     for step in steps:
         if step.operation is Operation.RESTART and not inspected.isdisjoint((step.node, None)):
-            # before it, a person does what the title says, such as installing a certificate
+            # a manual step must come first, such as installing a certificate
             break
         if step.operation in {Operation.START, Operation.RESTART} and step.node is not None:
             found[step.node] = step.operation
@@ -120,7 +120,7 @@ async def restart_nodes(
             left.remove(name)
             try:
                 before = await restarter.control(shells[name], operation)
-                # a node that was down uncovers faults of those that still are: these are no reason to leave them down
+                # a started node reveals findings about the stopped ones, which must not prevent their start
                 await restarter.recover(name, before, is_up_enough=operation is Operation.START, is_repair=True)
             except GateRefused as error:
                 tell(str(error))

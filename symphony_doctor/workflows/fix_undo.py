@@ -29,7 +29,7 @@ from symphony_doctor.workflows.frames import with_absolute_paths
 
 
 class NotUndone(DoctorError):  # noqa: N818 - named by what it is
-    """Steps could not be put back; the message says why."""
+    """Some steps could not be undone. The message contains the reason."""
 
     exit_code = 1
 

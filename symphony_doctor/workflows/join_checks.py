@@ -63,7 +63,7 @@ class _PlannedHosts(NodeHosts):
 async def check_plan(plan: JoinPlan, frame: Frame, *, stops: bool) -> None:
     """Raise ``InputError`` if the planned files have new errors. If it ``stops`` nodes, also ``check_stops``."""
     for node in plan.nodes:
-        # nobody has asked for its identity and its data to be replaced
+        # replace the identity and the data only of nodes that the user has specified
         if node.shell.place.is_presumed and not node.is_member:
             raise InputError(
                 f"--ssh found {node.shell.place.place}, which is not known to be in the cluster. Specify all nodes, "

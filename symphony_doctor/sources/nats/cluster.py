@@ -61,8 +61,8 @@ class _Reached(Struct, frozen=True):
 class Inquiry:
     """Asks every server all about itself, each within ``seconds``, and then those found on the way.
 
-    Servers are asked as they are found; one that is silent holds up nothing but what is asked of itself.
-    ``tell`` is given what a server says of itself as soon as it is there.
+    Each server is queried as soon as it is discovered. An unresponsive server does not delay the others.
+    ``tell`` receives the responses of each server as they arrive.
     """
 
     def __init__(
