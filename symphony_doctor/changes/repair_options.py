@@ -31,6 +31,9 @@ class RepairOptions(Struct, frozen=True):
     temporary_keys: bool = False
     findings: frozenset[str] = frozenset()
     """the IDs of the only findings of their checks to repair"""
+    system_key: bool = False
+    """the system account may get a signing key, with one restart of a node"""
+    allow_pause: bool = False
 
     @property
     def parameters(self) -> dict[str, str]:

@@ -40,6 +40,11 @@ ACCOUNT_ACCESS: Final = (
         "Needs an operator seed in symphony.config.",
     ),
 )
+SYSTEM_KEY: Final = Option(
+    "--system-key",
+    is_flag=True,
+    help="If the system account is needed, add a signing key to it, as `credentials` does. Restarts one node.",
+)
 SERVICE: Final = Option(
     "--service",
     "services",

@@ -84,6 +84,10 @@ class Remedy(Struct, frozen=True):
     procedure: tuple[AnyStep, ...] = ()
     fix_arguments: tuple[str, ...] = ()
     """the command with which the doctor applies this remedy, if it can"""
+    needs_system_account: bool = False
+    """the right repair depends on the state of the servers; `fix` gets the system account and diagnoses again"""
+    is_choice: bool = False
+    """the operator must decide, so `fix --yes` applies it only if ``--select`` has the ID of its finding"""
 
     @property
     def fix_command(self) -> str:
