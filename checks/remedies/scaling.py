@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     Discard,
-    Doctor,
     Nats,
     Need,
     Remedy,
@@ -131,8 +130,8 @@ def _needed(verdict: Verdict) -> str:
     return "".join(f"{each.sentence}. " for each in needs)
 
 
-def _safely(by_hand: Remedy, code: str, what: str, stream: Stream, verdict: Verdict) -> Remedy:
-    """Return a remedy that adds replicas, with the doctor's command where its own commands are not safe."""
+def _safely(by_hand: Remedy, what: str, stream: Stream, verdict: Verdict) -> Remedy:
+    """Return a remedy that adds replicas, without its commands where only the doctor can do it safely."""
     if _is_safe_by_hand(stream, verdict):
         return by_hand
     needed = _needed(verdict)
@@ -142,7 +141,7 @@ def _safely(by_hand: Remedy, code: str, what: str, stream: Stream, verdict: Verd
         title=f"Make room for the replicas first. {needed}{what} afterwards"
         if needed
         else f"{what} with the doctor, which {why}",
-        commands=(Doctor("fix", ("--select", code)),),
+        commands=(),
     )
 
 
@@ -157,7 +156,7 @@ def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
         "stream.set-replicas",
         (("account", stream.account), ("replicas", str(replicas)), ("stream", stream.name)),
     )
-    return _safely(by_hand, "JS001", what, stream, verdict)
+    return _safely(by_hand, what, stream, verdict)
 
 
 def add_missing_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
@@ -177,7 +176,7 @@ def add_missing_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> 
     if tiers and not tiers & {0, wanted - stream.unplaced}:
         tier = f"Account {account_words(cluster, stream.account)} needs the tier R{wanted - stream.unplaced} in its JWT"
         verdict = replace(verdict, needs=(*verdict.needs, Need(Shortage.TIER, stream.account, tier)))
-    return _safely(by_hand, "JS018", what, stream, verdict)
+    return _safely(by_hand, what, stream, verdict)
 
 
 def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
@@ -192,17 +191,13 @@ def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy
     )
 
 
-def _reapplied(stream: Stream, code: str) -> Nats | Doctor:
-    """Return the doctor's command unless `kv edit` can do it: `stream edit` sends nothing if it sees no difference."""
-    command = edit_stream(stream.name, stream.config, "--replicas", stream.config.num_replicas)
-    return command if command.words[0] == "kv" else Doctor("fix", ("--select", code))
-
-
-def resubmit(cluster: Cluster, stream: Stream, code: str) -> Remedy:
+def resubmit(cluster: Cluster, stream: Stream) -> Remedy:
     """Send the unchanged configuration again: the member that lacks its replica creates it."""
+    command = edit_stream(stream.name, stream.config, "--replicas", stream.config.num_replicas)
     return Remedy(
         f"Reapply the stream configuration, with credentials of account {account_words(cluster, stream.account)}",
-        (_reapplied(stream, code),),
+        # `stream edit` sends nothing if it sees no difference
+        (command,) if command.words[0] == "kv" else (),
         Risk.SAFE,
         "stream.resubmit",
         (("account", stream.account), ("stream", stream.name)),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Cluster, Nats, Remedy, Risk, Stream, plural, preflight_unmeasured, size_words
+from symphony_doctor.api import Cluster, Remedy, Risk, Stream, plural, preflight_unmeasured, size_words
 
 from ..common.wording import account_words, listing
 from .scaling import set_replicas
@@ -18,7 +18,7 @@ def scale_if_small(cluster: Cluster, streams: list[Stream], replicas: int) -> di
         if stream.state is not None or not use.nodes or not down.issuperset(use.nodes):
             continue
         commands = set_replicas(cluster, stream, verdict).commands
-        if all(isinstance(each, Nats) for each in commands):
+        if commands:
             title = (
                 f"When {listing(use.nodes)} is up, check that `nats stream info` shows at most "
                 f"{size_words(use.size or 0)}. Only then scale to {plural(replicas, 'replica')} by hand, as a user of "

@@ -188,7 +188,7 @@ def _replica_remedies(
     down = tuple(name for name in nodes if node_of(cluster, name).is_down)
     if down:
         return start(down)
-    again = resubmit(cluster, stream, "JS003")
+    again = resubmit(cluster, stream)
     inspection = Remedy("Check whether the replica catches up", (show("stream", "info", name=stream.name),))
     known = [name for name in nodes if cluster.node(name) is not None]
     # its configuration is there already: to reapply it does nothing

@@ -192,7 +192,7 @@ def _split(
             for key in (_differing(settings, model) if source else keys)
         ),
         # a start with the file as it is would apply its limits: each member writes the file anew, without a restart
-        remedies=(resubmit(cluster, stream, "JS010"),),
+        remedies=(resubmit(cluster, stream),),
     )
 
 

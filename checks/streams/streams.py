@@ -241,7 +241,7 @@ def _directory_remedies(cluster: Cluster, stream: Stream, nodes: tuple[str, ...]
     if stream.listed_by & set(nodes):
         # a server that lost the files under it fails to write any configuration into them until it is restarted
         return (fetch,)
-    again = resubmit(cluster, stream, "JS002")
+    again = resubmit(cluster, stream)
     return (again, fetch)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
-    Doctor,
     EvidenceEntry,
     Finding,
     Gap,
@@ -20,8 +19,6 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_of
 
 from ..common.streams import subject_of
-
-_FINISH = Doctor("fix", ("--select", "JS022"))
 
 
 @check("JS022", name="scaling-unfinished", severity=Severity.WARNING, transient=True, needs=(Kind.STREAMS,))
@@ -60,5 +57,5 @@ def scaling_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
                 EvidenceEntry(node, "metadata of the stream", "no key symphony-doctor.scaling", mark.text)
                 for node in sorted(stream.listed_by or stream.directories)[:1]
             ),
-            remedies=(Remedy("Finish the scaling", (_FINISH,), Risk.SAFE, "stream.finish-scaling", parameters),),
+            remedies=(Remedy("Finish the scaling", (), Risk.SAFE, "stream.finish-scaling", parameters),),
         )

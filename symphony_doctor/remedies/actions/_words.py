@@ -16,6 +16,9 @@ from symphony_doctor.sources.remote.host import split_location
 SETTLE = 30.0
 """Seconds within which a change must take effect."""
 
+DIAGNOSE = "Diagnose the cluster again"
+"""The next step after a refusal because the finding is out of date."""
+
 
 def account_words(cluster: Cluster, key: str) -> str:
     """Return an account's name and shortened key, for messages."""

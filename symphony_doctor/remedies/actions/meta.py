@@ -15,7 +15,9 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Replica
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.remedies.actions._words import (
+    DIAGNOSE,
     SETTLE,
     client_of,
     meta_views,
@@ -29,22 +31,27 @@ _JSZ = "$SYS.REQ.SERVER.PING.JSZ"
 _PING = "$SYS.REQ.SERVER.PING"
 _REMOVE = "$JS.API.SERVER.REMOVE"
 _RESCUE = "$JS.API.META.RESCUE"
+_NO_ACCOUNT = "the system account is unknown. Run the doctor on a node, or use --node"
 
 
 def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
     lacking, system = missing_parameters(parameters, "peer"), system_account(cluster)
     if lacking or system is None:
-        return Refusal(lacking or "the system account is unknown")
+        return Refusal(lacking or _NO_ACCOUNT)
     name, peer_id = parameters["peer"], parameters.get("peer_id", "")
     alive = _is_server(cluster, name)
     if alive:
         return Refusal(alive)
-    leaders = [(node, view) for node, view in meta_views(cluster).items() if view.leader == _server_name(cluster, node)]
+    views = meta_views(cluster)
+    if not views:
+        # no server was asked; the step itself asks the leader before it removes the peer
+        return (removal_step(name, peer_id, system, quorum_of(cluster).size),)
+    leaders = [(node, view) for node, view in views.items() if view.leader == _server_name(cluster, node)]
     if len(leaders) != 1:
-        return Refusal("the meta group has no single leader, which must confirm that the peer is offline")
+        return Refusal("no single meta leader confirms that the peer is offline. Start the nodes that are down")
     replica = next((each for each in leaders[0][1].replicas if _is_peer(each.name, name, peer_id)), None)
     if replica is None:
-        return Refusal(f"{peer_id or name} is not a peer of the meta group")
+        return Refusal(f"{peer_id or name} is not a peer of the meta group. {DIAGNOSE}")
     if not _is_silent(replica):
         return Refusal(
             f"the meta leader had contact with {name} {replica.active:.0f} s ago. Never remove a peer that still "
@@ -122,12 +129,15 @@ async def _remove(action_io: ActionIO, name: str, peer_id: str) -> None:
 def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
     system, alive, views = system_account(cluster), running_nodes(cluster), meta_views(cluster)
     if system is None:
-        return Refusal("the system account is unknown")
+        return Refusal(_NO_ACCOUNT)
     if any(view.leader for view in views.values()):
-        return Refusal("the meta group has a leader, so a rescue is not needed")
+        return Refusal(f"the meta group has a leader, so a rescue is not needed. {DIAGNOSE}")
     unreachable = [node.name for node in alive if node.name not in views]
     if unreachable or not views:
-        return Refusal(f"no meta group state from {', '.join(unreachable) or 'any server'}")
+        return Refusal(
+            f"the meta group state of {', '.join(unreachable) or 'the servers'} was not read. Start the nodes that "
+            "are down, or use --creds with system-account credentials"
+        )
     old = [node.name for node in alive if not _can_rescue(node)]
     if old:
         return Refusal(
@@ -181,10 +191,10 @@ def _may_come_back(
     cluster: Cluster, absent: list[str], lost: frozenset[str], alive: int, quorum: int
 ) -> Refusal | None:
     if alive >= quorum:
-        return Refusal(f"{alive} servers are up, which is a majority. They elect a leader unless routes are missing")
+        return Refusal(f"{alive} servers are up, which is a majority. Wait for their election, or repair the routes")
     unknown = sorted(lost - set(absent))
     if unknown:
-        return Refusal(f"--lost {', '.join(unknown)}: no node of that name is down")
+        return Refusal(f"--lost {', '.join(unknown)}: no node of that name is down. Correct the option")
     at_hand = sorted(
         node.name
         for node in cluster.nodes

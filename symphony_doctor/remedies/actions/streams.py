@@ -9,7 +9,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from symphony_doctor.jetstream import leadership, scaling
-from symphony_doctor.jetstream.connection import RESPONSE
 from symphony_doctor.jetstream.responses import StreamInfo
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
@@ -18,29 +17,24 @@ from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in, mark_of
-from symphony_doctor.remedies.actions._words import (
-    SETTLE,
-    account_words,
-    client_of,
-    missing_parameters,
-    running_nodes,
-)
+from symphony_doctor.remedies.actions._streams import find_stream, stream_info, stream_step
+from symphony_doctor.remedies.actions._words import DIAGNOSE, SETTLE, client_of, running_nodes
 from symphony_doctor.safety.scaling import is_staged, needs_hold, stream_obstacle
 
 _MOST_REPLICAS = 5
 
 
 def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = _stream(parameters, cluster, "replicas")
+    found = find_stream(parameters, cluster, "replicas")
     if isinstance(found, Refusal):
         return found
     if not parameters["replicas"].isascii() or not parameters["replicas"].isdigit():
-        return Refusal("the number of replicas is not a number")
+        return Refusal("the number of replicas is not a number. Correct the check")
     had, wanted = found.config.num_replicas, int(parameters["replicas"])
     if wanted == had:
-        return Refusal(f"stream {found.name} already has {had} replicas")
+        return Refusal(f"stream {found.name} already has {had} replicas. {DIAGNOSE}")
     if not 1 <= wanted <= _MOST_REPLICAS:
-        return Refusal(f"a stream can have 1 to {_MOST_REPLICAS} replicas")
+        return Refusal(f"a stream can have 1 to {_MOST_REPLICAS} replicas. Correct the check")
     return _scaling(
         "stream.set-replicas",
         found,
@@ -56,15 +50,15 @@ def _scaling(
 ) -> tuple[Step, ...] | Refusal:
     """Return the step that scales a stream, or a refusal if that is unsafe. ``replicas`` is (current, wanted)."""
     had, wanted = replicas
-    if len(running_nodes(cluster)) < wanted:
-        return Refusal(f"{wanted} replicas need {wanted} servers, but only {len(running_nodes(cluster))} are up")
+    if (up := len(running_nodes(cluster))) < wanted:
+        return Refusal(f"{wanted} replicas need {wanted} servers, but only {up} are up. Start the others first")
     behind = [each.name for each in (stream.state.replicas if stream.state else ()) if each.offline or not each.current]
     if behind:
-        return Refusal(f"the replica on {', '.join(behind)} is not current. Repair it first")
+        return Refusal(f"the replica on {', '.join(behind)} is not current. Wait until it is, or repair JS003 first")
     effects = _effects(stream, cluster) if wanted > had else ()
     if isinstance(effects, Refusal):
         return effects
-    step = _step(action, stream, cluster, title)
+    step = stream_step(action, stream, cluster, title)
     return (
         replace(
             step,
@@ -82,7 +76,7 @@ def _effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
     versions = {node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)}
     staged = set(map(is_staged, versions))
     if retention == "interest" and len(staged) > 1:
-        return Refusal("an interest stream is scaled safely only if all servers run 2.15 or later, or none does")
+        return Refusal("an interest stream can lose messages while only some servers run 2.15. Upgrade the others")
     if reason := stream_obstacle(stream, sorted(versions)):
         return Refusal(reason)
     effects = []
@@ -96,14 +90,14 @@ def _effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
 
 
 async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
-    info = await _info(step, action_io)
+    info = await stream_info(step, action_io)
     if info.replicas != int(step["had"]):
         raise RepairRefused(f"the cluster changed since the plan: {step['stream']} has {info.replicas} replicas")
     return await _scale(action_io, info, int(step["replicas"]))
 
 
 async def _undo_replicas(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    info, had = await _info(step, action_io), int(before["config"]["num_replicas"])
+    info, had = await stream_info(step, action_io), int(before["config"]["num_replicas"])
     # an interrupted step may not have sent its change
     if info.replicas not in {had, int(step["replicas"])}:
         raise RepairRefused(
@@ -120,13 +114,13 @@ async def _scale(action_io: ActionIO, info: StreamInfo, wanted: int) -> str:
 
 
 def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = _stream(parameters, cluster)
+    found = find_stream(parameters, cluster)
     if isinstance(found, Refusal):
         return found
     mark = mark_in(found.config)
     if mark is None:
-        return Refusal(f"no scaling of stream {found.name} is unfinished")
-    step = _step("stream.finish-scaling", found, cluster, f"Finish the scaling of stream {found.name}")
+        return Refusal(f"no scaling of stream {found.name} is unfinished. {DIAGNOSE}")
+    step = stream_step("stream.finish-scaling", found, cluster, f"Finish the scaling of stream {found.name}")
     restored = "retention: limits -> interest; " if mark.is_held else ""
     return (
         replace(
@@ -139,7 +133,7 @@ def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 
 async def _apply_finish(step: Step, action_io: ActionIO) -> str:
-    info = await _info(step, action_io)
+    info = await stream_info(step, action_io)
     mark = mark_of(info.config)
     if mark is None or mark.replicas != int(step["replicas"]):
         raise RepairRefused("the cluster changed since the plan: another doctor has scaled the stream")
@@ -147,24 +141,24 @@ async def _apply_finish(step: Step, action_io: ActionIO) -> str:
 
 
 def _plan_resubmit(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = _stream(parameters, cluster)
+    found = find_stream(parameters, cluster)
     if isinstance(found, Refusal):
         return found
     down = [node.name for node in cluster.nodes if node.is_down and found.state and _is_member(found, node.name)]
     if down:
         return Refusal(f"{', '.join(down)} is down. Start it first")
-    step = _step("stream.resubmit", found, cluster, f"Reapply the unchanged configuration of stream {found.name}")
+    step = stream_step("stream.resubmit", found, cluster, f"Reapply the unchanged configuration of stream {found.name}")
     return (replace(step, changes=("the configuration stays the same; servers create their missing replicas",)),)
 
 
 def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = _stream(parameters, cluster)
+    found = find_stream(parameters, cluster)
     if isinstance(found, Refusal):
         return found
     wanted = found.config.num_replicas
-    if not found.unplaced:
-        return Refusal(f"stream {found.name} has a server for each of its {wanted} replicas")
-    had = wanted - found.unplaced
+    had = wanted - found.unplaced if found.by_leader else len(found.assigned)
+    if had >= wanted:
+        return Refusal(f"stream {found.name} has a server for each of its {wanted} replicas. {DIAGNOSE}")
     return _scaling(
         "stream.add-missing-replicas",
         found,
@@ -176,7 +170,7 @@ def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
 
 
 async def _apply_missing(step: Step, action_io: ActionIO) -> str:
-    info = await _info(step, action_io)
+    info = await stream_info(step, action_io)
     had, wanted = int(step["had"]), int(step["replicas"])
     members = info.members
     if (info.replicas, members) != (wanted, had):
@@ -189,7 +183,7 @@ def _is_member(stream: Stream, name: str) -> bool:
 
 
 async def _apply_resubmit(step: Step, action_io: ActionIO) -> str:
-    info = await _info(step, action_io)
+    info = await stream_info(step, action_io)
     action_io.began({"config": info.config})
     # not ``update_stream``: the configuration cannot show whether this request was lost
     await client_of(action_io).change(f"$JS.API.STREAM.UPDATE.{info.name}", object, info.config)
@@ -200,19 +194,19 @@ async def _apply_resubmit(step: Step, action_io: ActionIO) -> str:
 
 
 def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = _stream(parameters, cluster, "leader")
+    found = find_stream(parameters, cluster, "leader")
     if isinstance(found, Refusal):
         return found
     wanted, state = parameters["leader"], found.state
-    if state is None or not any(each.name == wanted and each.current and not each.offline for each in state.replicas):
-        return Refusal(f"{wanted} has no replica of {found.name} that is in sync")
-    step = _step("stream.move-leader", found, cluster, f"Make {wanted} the leader of {found.name}")
+    if state and not any(each.name == wanted and each.current and not each.offline for each in state.replicas):
+        return Refusal(f"{wanted} has no replica of {found.name} that is in sync. Wait until it has caught up")
+    step = stream_step("stream.move-leader", found, cluster, f"Make {wanted} the leader of {found.name}")
     subjects = (f"$JS.API.STREAM.INFO.{found.name}", f"$JS.API.STREAM.LEADER.STEPDOWN.{found.name}")
     return (
         replace(
             step,
             parameters=(*step.parameters, ("leader", wanted)),
-            changes=(f"leader: {state.leader} -> {wanted}",),
+            changes=(f"leader: {state.leader if state else 'unknown'} -> {wanted}",),
             access=Access(found.account, subjects),
             waits=True,
         ),
@@ -221,40 +215,11 @@ def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 async def _apply_leader(step: Step, action_io: ActionIO) -> str:
     name, wanted = step["stream"], step["leader"]
-    info = await _info(step, action_io)
+    info = await stream_info(step, action_io)
     action_io.began({"leader": info.cluster.leader})
     if not await leadership.move_leader(client_of(action_io), name, to=wanted, seconds=SETTLE):
         raise RepairFailed(f"{wanted} did not become the leader within {SETTLE:g} s")
     return f"{wanted} leads it"
-
-
-def _stream(parameters: Mapping[str, str], cluster: Cluster, *more: str) -> Stream | Refusal:
-    lacking = missing_parameters(parameters, "stream", "account", *more)
-    if lacking:
-        return Refusal(lacking)
-    stream = cluster.stream(parameters["account"], parameters["stream"])
-    if stream is None:
-        return Refusal(f"no server has stream {parameters['stream']}")
-    if stream.state is None or not stream.by_leader:
-        return Refusal(f"the leader of stream {stream.name} did not respond")
-    return stream
-
-
-def _step(action: str, stream: Stream, cluster: Cluster, title: str) -> Step:
-    subjects = tuple(f"$JS.API.STREAM.{verb}.{stream.name}" for verb in ("INFO", "UPDATE"))
-    return Step(
-        action=action,
-        parameters=(("account", stream.account), ("stream", stream.name)),
-        title=title,
-        where=account_words(cluster, stream.account),
-        changes=(),
-        risk=Risk.SAFE,
-        access=Access(stream.account, subjects),
-    )
-
-
-async def _info(step: Step, action_io: ActionIO) -> StreamInfo:
-    return await client_of(action_io).stream(step["stream"], patience=RESPONSE)
 
 
 set_replicas = Action(

@@ -17,7 +17,7 @@ from symphony_doctor.testing import USER, healthy, stream_state
 from .judging import only
 from .stream_states import plus
 
-OWN = ("symphony-doctor fix --select JS001",)
+OWN = ()  # the planner offers the command
 BY_HAND = "nats kv edit jobs --replicas 3"
 GUARDED = ("# Needs nats 0.3.2 or later", f"{BY_HAND} --no-mirror")
 
@@ -58,7 +58,7 @@ def test_a_replica_is_added_again_only_with_the_tier_between(tiers: tuple[int, .
     state = stream_state("orders", USER, ("node1", "node2"))
     cluster = plus(healthy(), replace(state, config=replace(state.config, num_replicas=3)))
     (found,) = only("JS018", limited(cluster, *(Tier(each, -1, -1, -1, -1) for each in tiers))).remedies
-    assert (found.lines[0].startswith("nats "), "needs the tier R2" in found.title) == (is_printed, not is_printed)
+    assert (bool(found.lines), "needs the tier R2" in found.title) == (is_printed, not is_printed)
 
 
 @pytest.mark.parametrize(
@@ -76,13 +76,8 @@ def test_stream_edit_keeps_a_setting_or_fails(setting: str, option: str, text: s
 
 def test_only_a_bucket_is_reapplied_with_the_nats_command_line() -> None:
     cluster = plus(plus(healthy(), stream_state("orders", USER, ("node1",))), stream_state("KV_jobs", USER, ("node1",)))
-    steps = [
-        resubmit(cluster, each, "JS003").commands for each in cluster.streams if each.name in {"KV_jobs", "orders"}
-    ]
-    assert [Renderer(cluster).commands(each)[0].arguments[:2] for each in steps] == [
-        ("nats", "kv"),
-        ("symphony-doctor", "fix"),
-    ]
+    steps = [resubmit(cluster, each).commands for each in cluster.streams if each.name in {"KV_jobs", "orders"}]
+    assert [[command.words for command in each] for each in steps] == [[("kv", "edit")], []]
 
 
 def test_a_command_that_asks_is_pasted_alone() -> None:

@@ -59,7 +59,7 @@ def test_js001_fault_in_the_files() -> None:
     cluster = from_files(plus(healthy(), stream_state("orders", USER, ("node2",))))
     finding = only("JS001", cluster)
     assert finding.nodes == ("node2",)
-    assert finding.remedies[0].lines == ("symphony-doctor fix --select JS001",), "files do not tell whether it fits"
+    assert finding.remedies[0].lines == (), "files do not tell whether it fits"
 
 
 def test_js001_fault_while_jetstream_is_off_on_a_node() -> None:
