@@ -9,11 +9,13 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes import system_key
 from symphony_doctor.changes.access import endpoints_of, temporary_user
 from symphony_doctor.changes.frame import Frame, GateRefused, Outdated
 from symphony_doctor.changes.journal import Journal, StepRecord, last_of_each
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restarter import WITHIN, Restarter, RestartFailed
+from symphony_doctor.changes.system_key import SystemKey
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.join.text import wrapped
@@ -22,8 +24,6 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.polling import poll
-from symphony_doctor.remedies import system_key
-from symphony_doctor.remedies.system_key import SystemKey
 from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.stopping import Stopping, stopping

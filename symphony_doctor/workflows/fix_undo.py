@@ -7,12 +7,12 @@ from itertools import groupby
 
 import click
 
+from symphony_doctor.changes import system_key
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import shell_of
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
-from symphony_doctor.remedies import system_key
 from symphony_doctor.remedies.executor import Undone
 from symphony_doctor.remedies.history import (
     PastStep,

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes import system_key
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.repair_access import repair_access_of
@@ -24,7 +25,6 @@ from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.model.action import Access
-from symphony_doctor.remedies import system_key
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
