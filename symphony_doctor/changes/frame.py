@@ -9,9 +9,11 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Final, Protocol
+
+from msgspec.structs import replace
 
 from symphony_doctor.changes import services
 from symphony_doctor.changes.access import RepairAccess
@@ -99,6 +101,8 @@ class Frame:
         self.cluster = Cluster(0.0, "", ())
         self.elections = timing.ELECTION
         """seconds for which the gate waits for leaders"""
+        self.key_starts: dict[str, Callable[[], AbstractAsyncContextManager[None]]] = {}
+        """what surrounds the next start of a node, so that it brings the key of the system account"""
         self._observer = observer
         self._reporting: set[str] = set()
 
@@ -157,6 +161,8 @@ class Frame:
 
     async def objections(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
         """Return the objections without consent that remain after elections, and after replicas have caught up."""
+        if operation is not Operation.START and self.key_starts.keys() == {*names}:
+            consent = replace(consent, unknown=True)
         gate = Gate(self.cluster)
         async for attempt in poll(every=timing.SAMPLE_PAUSE):
             if attempt.count > 1:
@@ -243,11 +249,16 @@ class Change:
         if ready is not None:
             await ready()
         for each in nodes:
-            await services.control(each, operation)
+            await self._control(each, operation)
 
     async def start(self, node: NodeShell) -> None:
         """Start a node."""
-        await services.control(node, Operation.START)
+        await self._control(node, Operation.START)
+
+    async def _control(self, node: NodeShell, operation: Operation) -> None:
+        around = None if operation is Operation.STOP else self.frame.key_starts.pop(node.name, None)
+        async with around() if around else nullcontext():
+            await services.control(node, operation)
 
     async def retire(self, node: NodeShell) -> str:
         """Keep a node that is down from starting again. Return the result; empty if its service cannot be disabled."""

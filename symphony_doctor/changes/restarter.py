@@ -24,6 +24,7 @@ from symphony_doctor.model.log import FatalLine
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.safety.blind_restart import is_blind
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id, still_runs
 from symphony_doctor.steps.containers import pod_of
@@ -208,7 +209,8 @@ class Restarter:
         async for attempt in polling.poll(every=1):
             obstacle = wait.obstacle(await self._frame.diagnose(), is_up_enough=is_up_enough)
             remains = _concerns(self._frame.report, name)
-            if not obstacle and (is_up_enough or not remains or wait.is_over):
+            is_old = wait.sees_more(self.cluster) and attempt.waited > timing.ELECTION
+            if not obstacle and (is_up_enough or not remains or wait.is_over or is_old):
                 self.tell(f"{name}: {'restarted; some findings remain' if remains else 'healthy'}")
                 return not remains
             if wait.is_over:
@@ -258,6 +260,10 @@ class _Recovery:
         now, since = polling.now(), self._hopeless_since
         return now > self._until or (since is not None and now > since + _EXITED)
 
+    def sees_more(self, cluster: Cluster) -> bool:
+        """Tell whether the restart has brought the system account, so that a new finding can be an old fault."""
+        return is_blind(self._before[1]) and not is_blind(cluster)
+
     def failed_node(self, cluster: Cluster) -> str:
         """Return another node that has gone down since the restart; empty if none has."""
         others = (each.name for each in self._before[1].nodes if each.is_up and each.name != self._name)
@@ -282,7 +288,7 @@ class _Recovery:
             if node.loading != self._loading:
                 self._loading, self._until = node.loading, now + self._within
             return "it is loading its streams"
-        obstacle = "" if is_up_enough else self._data(cluster) or self._findings(report)
+        obstacle = "" if is_up_enough else self._data(cluster) or self._findings(report, cluster)
         is_electing = report.is_unproven and now < min(self._start + timing.ELECTION, self._until)
         return obstacle or ("some checks are skipped" if is_electing else "")
 
@@ -306,7 +312,9 @@ class _Recovery:
             return f"{plural(len(found), 'replica')} out of sync{behind}: {first_few([name for _, name in found], 3)}"
         return next(losses(self._before[1], cluster), "")
 
-    def _findings(self, report: Report) -> str:
+    def _findings(self, report: Report, cluster: Cluster) -> str:
+        if self.sees_more(cluster):
+            return ""
         new = _unhealthy(report).keys() - _unhealthy(self._before[0]).keys()
         return next((f"{each.code} {each.finding.title}" for each in report.findings if each.id in new), "")
 

@@ -40,7 +40,7 @@ from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.keys import system_account, trusted_signers
+from symphony_doctor.model.keys import operator_keys, system_account, trusted_signers
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.nats.credentials import Credentials
 
@@ -91,22 +91,18 @@ class SystemKey(Struct, frozen=True):
         with_entries(claims, "tags", add=[f"{KEY_TAG}{salt}"] if salt else [], remove=old_tags)
         return replace(self, jwt=reissued(self.jwt, claims, self.operator))
 
-    async def _newest(self, system: JetStream) -> SystemKey:
+    async def _newest(self, system: JetStream, servers: int) -> SystemKey:
         """Return a copy with the newest JWT of all resolvers. ``system`` must be logged in with the doctor's key.
 
         Raises ``JwtChangeError``.
         """
         copies = await resolvers.read_copies(system, self.jwt.subject)
-        copies.require_all(self._servers)
+        copies.require_all(servers)
         operator_seed(self.jwt, {nkey.public_of_seed(self.operator): self.operator}, copies.trusted)
         others = [
             each for each in copies.jwts() if each.text != self.jwt.text and issued_at(each) >= issued_at(self.jwt)
         ]
         return replace(self, jwt=newest(others)) if others else self
-
-    @property
-    def _servers(self) -> int:
-        return sum(each.is_up for each in self.cluster.nodes)
 
     def _user(self) -> Credentials:
         return temporary_user(Access(self.jwt.subject, resolvers.SUBJECTS), self.seed or "", time.time())
@@ -123,19 +119,23 @@ class SystemKey(Struct, frozen=True):
         else:
             files.replace(Path(self.path), files.read(Path(self.path)), content, None)
 
-    async def push(self, through: Iterable[Endpoint]) -> None:
-        """Push the JWT to all servers, and wait until each accepts the key. Raises ``RepairFailed``."""
-        why = ""
-        async for _ in poll(_SPREADS_WITHIN, every=0.5):
+    async def push(self, through: Iterable[Endpoint]) -> int:
+        """Push the JWT to all servers, and return how many accept the key. Raises ``RepairFailed``.
+
+        In the end a majority is enough: a node that is cut off gets the JWT when its resolver syncs again.
+        """
+        why, up = "", sum(each.is_up for each in self.cluster.nodes)
+        async for attempt in poll(_SPREADS_WITHIN, every=0.5):
+            servers = min(up, self.cluster.majority) if attempt.is_over else up
             try:
                 async with connect(through, self._user(), self.seconds) as client:
-                    found = await self._newest(client)
+                    found = await self._newest(client, servers)
                     found = found if found.seed == self.seed else found._reissued(self.jwt.key_salt)  # noqa: SLF001
-                    await resolvers.push(client, found.jwt, self._servers)
+                    await resolvers.push(client, found.jwt, servers)
                 accepted = {each.address for each in await self.accepting()}
                 left = [each.address for each in self.endpoints if each.address not in accepted]
-                if not left:
-                    return
+                if len(left) <= up - servers:
+                    return len(accepted)
                 why = f"{', '.join(left)} did not accept the new JWT of the system account"
             except (JwtChangeError, RequestFailed) as error:  # a server that has just started may lack its routes
                 why = f"cannot change the JWT of the system account: {error}"
@@ -149,6 +149,8 @@ class SystemKey(Struct, frozen=True):
             raise RepairRefused("the system account has the key of another step")
         if through := await self.accepting():
             await self._withdraw(through)
+        elif entry.phase != journals.DONE and (name := entry.parameters["node"]) != self.node.name:
+            raise RepairRefused(f"the key was written on {name}, whose files were not read. Use --ssh")
         elif self.seed is not None and len(self.endpoints) < self.cluster.size:
             raise RepairRefused("a node that is down may have the key. Start all nodes first")
         elif self.seed is not None:
@@ -160,7 +162,7 @@ class SystemKey(Struct, frozen=True):
     async def _withdraw(self, through: list[Endpoint]) -> None:
         async with connect(through, self._user(), self.seconds) as client:
             try:
-                found = await self._newest(client)
+                found = await self._newest(client, len(through))
             except JwtChangeError as error:
                 raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
             # no response can come: the servers close the connections of the removed key
@@ -184,24 +186,36 @@ async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: f
     return [each for each in await asyncio.gather(*map(tried, endpoints)) if each is not None]
 
 
-async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float) -> SystemKey:
-    """Return the system account's newest JWT with an operator seed, preferably local. Raises ``RepairRefused``."""
-    account, trusted = system_account(cluster), trusted_signers(cluster)
-    holders = sorted(
-        (node for node, _ in repair_access.holders(trusted, cluster)),
-        key=lambda each: each.name in repair_access.remote,
+def seed_holder(repair_access: RepairAccess, cluster: Cluster) -> Node:
+    """Return a node with the operator's seed, preferably a local one. Raises ``RepairRefused``."""
+    holders = [node for node, _ in repair_access.holders(trusted_signers(cluster), cluster)]
+    if holders and system_account(cluster):
+        return min(holders, key=lambda each: each.name in repair_access.remote)
+    if not repair_access.uses_seeds:
+        raise RepairRefused("no access to the system account. Omit --no-seeds, or use --creds FILE")
+    if operator_keys(cluster) and not trusted_signers(cluster):
+        raise RepairRefused("the nodes trust different operators. `symphony-doctor run` shows the repair")
+    raise RepairRefused(
+        "no symphony.config that was read has a seed of the system account or of the operator. Run this as root "
+        "on a node, or use --creds FILE"
     )
-    if account is None or not holders:
-        raise RepairRefused(
-            "no symphony.config that was read has a seed of the system account or of the operator. Run this as root "
-            "on a node"
-        )
-    node = holders[0]
+
+
+def has_resolver(node: Node) -> bool:
+    """Tell whether the server of a node reads account JWTs from a directory that was found."""
     resolver = node.nats_config.value.resolver if isinstance(node.nats_config, Seen) else None
-    if not isinstance(node.account_files, Seen) or resolver is None or resolver.directory is None:
+    return isinstance(node.account_files, Seen) and resolver is not None and resolver.directory is not None
+
+
+async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, name: str = "") -> SystemKey:
+    """Return the system account's newest JWT for a node, by default the one with the seed. Raises ``RepairRefused``."""
+    account, trusted = system_account(cluster) or "", trusted_signers(cluster)
+    holder = seed_holder(repair_access, cluster)
+    node = (cluster.node(name) if repair_access.has_files(name) else None) or holder
+    if not has_resolver(node):
         raise RepairRefused(f"{node.name} has no resolver directory. `symphony-doctor run` shows the repair")
     path = f"{node.account_files.where}/{account}.jwt"
-    symphony = await repair_access.symphony_config(node.name) or b""
+    symphony = await repair_access.symphony_config(holder.name) or b""
     texts = (*await repair_access.account_files(account, cluster.nodes), symphony)
     seeds = {key: seed for key, seed in seeds_in(symphony, nkey.Kind.OPERATOR).items() if key in trusted}
     valid = list(trusted_jwts(texts, account, trusted))

@@ -113,5 +113,5 @@ async def _undo_group(
     async with frame.change("", nodes=()) as change:
         if last.action != system_key.ACTION:
             return await executor_of(change, frame.access, actions).undo(entries)
-        key = await system_key.find(frame.access, frame.cluster, frame.request.seconds)
+        key = await system_key.find(frame.access, frame.cluster, frame.request.seconds, last.parameters["node"])
         return [Undone(last.step, await key.remove(last, frame.journal))]

@@ -25,6 +25,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._words import listing
+from symphony_doctor.safety.blind_restart import is_blind
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import server_id
 
@@ -184,7 +185,7 @@ class RollingRestart:
             yield f"{listing(unreachable)} cannot be restarted from here. {_REACH}."
         if cluster.size == 1:
             yield "Symphony is unavailable while its only node restarts."
-        elif _is_blind(cluster):
+        elif is_blind(cluster):
             yield "Without the system account, the meta leader is unknown, and only leaders report on replicas."
 
     def _refusal(self, objections: Mapping[str, Sequence[Objection]]) -> str:
@@ -199,7 +200,7 @@ class RollingRestart:
                 if not self._open(replace(given, pauses=True), name, (each,)):
                     lines["Scale the streams and consumers above to 3 replicas, or use --allow-pause."] = None
                 elif not self._open(replace(given, unknown=True), name, (each,)):
-                    lines[_CREDENTIALS if _is_blind(self._frame.cluster) else _DIAGNOSE] = None
+                    lines[_CREDENTIALS if is_blind(self._frame.cluster) else _DIAGNOSE] = None
                     lines["Or use --allow-unknown: streams may then pause, or lose data in memory."] = None
                 elif each.advice:
                     lines[f"{each.advice}."] = None
@@ -301,12 +302,6 @@ def _commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bo
     if command and not has_begun:
         return *shell.control_commands(Operation.STOP), shell.filled(command), *shell.control_commands(Operation.START)
     return shell.control_commands(operation_for(node))
-
-
-def _is_blind(cluster: Cluster) -> bool:
-    """Tell whether servers are up, and the access does not show their streams."""
-    up = [node for node in cluster.nodes if node.is_up]
-    return bool(up) and not any(isinstance(node.jetstream, Seen) for node in up)
 
 
 def _is_up(cluster: Cluster, name: str) -> bool:

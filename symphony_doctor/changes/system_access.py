@@ -1,0 +1,251 @@
+"""Access to the system account as a step of a plan: which node gets the key of ``system_key``, and at which start."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes import system_key
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.frame import Change, Frame, Outdated
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
+from symphony_doctor.changes.restarter import Restarter, operation_for
+from symphony_doctor.errors import DoctorError
+from symphony_doctor.formats.nats import nkey
+from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.identity import Token
+from symphony_doctor.model.keys import newest_token, system_account
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.polling import poll
+from symphony_doctor.safety.blind_restart import consent_to_restart, is_cut_off, lacking_files, restart_obstacle
+from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.recovery import server_id
+
+_STARTS_WITHIN: Final = 15.0
+"""Seconds for which a node is awaited right after its start. A slower one spreads the key later."""
+
+_KEY: Final = "Add a signing key to the system account, with the operator's seed. It stays until `fix undo`."
+
+
+class KeyFailed(DoctorError):  # noqa: N818 - named by what it is
+    """The system account did not get its key; the message says why, and how to go on."""
+
+    exit_code = 1
+
+
+class KeyPlan(Struct, frozen=True):
+    """The ``node`` that gets the key first, and sentences for a plan. ``is_extra``: no other step restarts it."""
+
+    node: str
+    is_extra: bool
+    lines: tuple[str, ...]
+
+
+PUSH_ONLY: Final = KeyPlan("", is_extra=True, lines=(_KEY, "Some servers have it already, so no node restarts for it."))
+"""The rest of an interrupted attempt."""
+
+
+def lacks_system_account(cluster: Cluster, access: RepairAccess) -> bool:
+    """Tell whether no login to the system account works, or an interrupted attempt has left servers without the key."""
+    account = system_account(cluster) or ""
+    token = newest_token(account, cluster)
+    if not access.has_key(account, cluster):
+        return True
+    if account in access.given or token is None or not token.key_salt:
+        return False
+    up = [node for node in cluster.nodes if node.is_up]
+    rejecting = sum(isinstance(each.server, Missing) and each.server.reason is Reason.IDENTITY_REFUSED for each in up)
+    # a push cannot reach a minority that is cut off, or that has another identity
+    reached = (node for node in up if isinstance(node.server, Seen) or not _has_login(cluster))
+    held = (each.token for node in reached for each in items_of(node.account_files) if each.account == account)
+    return 2 * rejecting > len(up) or any(isinstance(each, Token) and not each.key_salt for each in held)
+
+
+def _has_login(cluster: Cluster) -> bool:
+    return any(each.means.is_system and each.failure is None for each in cluster.access)
+
+
+def plan_key(
+    cluster: Cluster, access: RepairAccess, shells: Mapping[str, NodeShell], restarting: Sequence[str] = ()
+) -> KeyPlan | Refusal:
+    """Choose the node for the key: the first of those that are ``restarting`` anyway, else the cheapest one."""
+    try:
+        system_key.seed_holder(access, cluster)
+    except RepairRefused as error:
+        return Refusal(str(error))
+    if _has_login(cluster):
+        return PUSH_ONLY
+    nodes = {each.name: each for each in cluster.nodes if each.name in shells and access.has_files(each.name)}
+    flaws = {name: _flaw(cluster, node, shells[name]) for name, node in nodes.items()}
+    if name := next((each for each in restarting if flaws.get(each) == ""), ""):
+        lines = (_KEY, f"{name} reads it at its next start, so it needs no further restart.")
+        return KeyPlan(name, is_extra=False, lines=lines)
+    gate = Gate(cluster, is_preview=True)
+
+    def cost(node: Node) -> tuple[bool, int, bool]:
+        stop = gate.stopping((node.name,))
+        return not node.is_down, len(stop.unavailable) + len(stop.stopped_consumers), node.name in access.remote
+
+    reasons = []
+    for node in sorted(nodes.values(), key=cost):
+        if not (why := flaws[node.name] or restart_obstacle(gate, node, operation_for(node))):
+            return KeyPlan(node.name, is_extra=True, lines=(_KEY, *_costs(gate, node, shells[node.name])))
+        reasons.append(why)
+    step = "`symphony-doctor run` shows what to repair first"
+    if others := [each.name for each in cluster.nodes if each.directory is None and not is_cut_off(cluster, each)]:
+        step = f"Use --ssh, so that the doctor can also reach {join_names(others)}"
+    return Refusal(". ".join(("access to the system account needs one restart of a node", *reasons[:2], step)))
+
+
+def _flaw(cluster: Cluster, node: Node, shell: NodeShell) -> str:
+    """Return why a node cannot take the key even if it restarts anyway; empty if it can."""
+    if not system_key.has_resolver(node) or not (node.is_up or shell.works_while_stopped):
+        return f"{node.name} has no resolver directory that the doctor can write"
+    if streams := lacking_files(cluster, node):
+        return f"{node.name} must not restart, because it may lead {first_few(streams, 3)} without having the files"
+    return ""
+
+
+def _costs(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
+    name, size, operation, stop = node.name, gate.cluster.size, operation_for(node), gate.stopping((node.name,))
+    yield f"{operation.capitalize()} {name}: {'; '.join(shell.control_commands(operation))}"
+    if node.is_up and size == 1:
+        yield f"Symphony is unavailable while {name} restarts, and streams in memory lose their messages."
+    elif node.is_up:
+        yield f"The clients of {name} reconnect; {stop.peers_left} of {size} nodes remain up."
+        paused = [each.stream.name for each in stop.unavailable]
+        if paused := paused + [f"{each.stream.name} > {each.name}" for each in stop.stopped_consumers]:
+            yield f"Unavailable during the restart: {first_few(paused, 5)}."
+        if stop.unknown:
+            yield "Without the system account, it is unknown whether all replicas on the other nodes are in sync."
+
+
+@asynccontextmanager
+async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
+    """Add the key: at once if it ``is_extra``, else when the block starts its node. An interrupted attempt continues.
+
+    Only the former raises a ``DoctorError``. The latter reports a failure, and the block goes on without the account.
+    """
+    frame, addition = change.frame, _Addition(change.frame, plan)
+    try:
+        await addition.begin()
+        if plan.is_extra and plan.node in frame.key_starts:
+            await _restart(change, plan.node)
+            await addition.finish()
+        yield
+        await addition.finish()
+    finally:
+        frame.key_starts.pop(plan.node, None)
+
+
+async def _restart(change: Change, name: str) -> None:
+    frame = change.frame
+    _, cluster = await frame.diagnose()
+    node, shells = cluster.node(name) or Node(name), frame.shells
+    if why := _flaw(cluster, node, shells[name]) if name in shells else f"{name} is unreachable":
+        raise Outdated(why)
+    restarter, operation = Restarter(change, consent_to_restart(cluster, node)), operation_for(node)
+    is_up_enough = operation is Operation.START and not Gate(cluster).has_quorum
+    async with frame.locks.held(others=[shells[name]]):
+        before = await restarter.control(shells[name], operation)
+        await restarter.recover(
+            name, before, is_up_enough=is_up_enough, former=server_id(cluster, name), is_repair=True
+        )
+
+
+class _Addition:
+    """One attempt to add the key, with its step in the journal."""
+
+    _key: system_key.SystemKey
+    _record: journals.StepRecord | None = None
+    _is_due = False
+    """the key was written, and a node that was down may lack it"""
+
+    def __init__(self, frame: Frame, plan: KeyPlan) -> None:
+        self._frame, self._plan = frame, plan
+
+    async def begin(self) -> None:
+        """Spread the key if a server accepts it already. Otherwise, leave it to the next start of the node."""
+        async with self._reporting():
+            await self._find()
+            if await self._key.accepting():
+                self._begin_step()
+                self._is_due = True
+                await self.finish()
+            elif self._plan.node:
+                self._frame.key_starts[self._plan.node] = self._around_start
+            else:
+                raise Outdated("no server accepts the key")
+
+    async def finish(self) -> None:
+        """Spread the key to the nodes that have started since it was written, and diagnose with it."""
+        if self._is_due:
+            async with self._reporting():
+                if not await self._spread(0.0):
+                    raise RepairFailed(f"{self._key.node.name} has not started with it")
+            self._is_due = False
+            await self._frame.diagnose()
+
+    @asynccontextmanager
+    async def _around_start(self) -> AsyncIterator[None]:
+        async with self._reporting():
+            await self._find()
+            self._begin_step()
+            await self._key.write()
+            self._is_due = True
+        yield
+        if self._is_due:
+            async with self._reporting():
+                await self._spread(_STARTS_WITHIN)
+
+    async def _find(self) -> None:
+        frame = self._frame
+        self._key = await system_key.find(frame.access, frame.cluster, frame.request.seconds, self._plan.node)
+
+    def _begin_step(self) -> None:
+        journal, issued_at = self._frame.journal, self._key.jwt.issued_at
+        key = self._key = self._key.with_key()
+        public = nkey.public_of_seed(key.seed or "")
+        earlier = (each for each in journal.entries() if each.action == system_key.ACTION)
+        step = next((each.step for each in earlier if each.parameters["key"] == public), f"{secrets.token_hex(3)}-1")
+        title, parameters = "Add a signing key to the system account", {"key": public, "node": key.node.name}
+        self._record = journal.step(step, system_key.ACTION, title, key.path, account=key.jwt.subject, **parameters)
+        self._record.began({"issued_at": issued_at, "jwt": key.path})
+
+    async def _spread(self, seconds: float) -> bool:
+        """Push the key as soon as a server accepts it. Return false if none does in time."""
+        without_login = self._frame.at(replace(self._frame.request, uses_seeds=False, read_logs=False))
+        async for _ in poll(seconds, 0.5):
+            key = replace(self._key, cluster=await without_login.observe())
+            if self._record is not None and (through := await key.accepting()):
+                words = f"{plural(await key.push(through), 'server')} accepted the key"
+                self._is_due = len(key.endpoints) < self._key.cluster.size
+                self._record.write(journals.DONE, words)
+                self._frame.dialogue.tell(
+                    f"{words}. To remove it: symphony-doctor fix undo {self._record.template.step}"
+                )
+                return True
+        return False
+
+    @asynccontextmanager
+    async def _reporting(self) -> AsyncIterator[None]:
+        try:
+            yield
+        except (RepairRefused, RepairFailed, NodeFailed) as error:
+            self._is_due, words = False, f"The system account did not get its key: {error}"
+            if self._record is not None:
+                self._record.write(journals.FAILED, str(error))
+                words += f". To remove what was written: symphony-doctor fix undo {self._record.template.step}"
+            if self._plan.is_extra:
+                raise KeyFailed(words) from None
+            self._frame.dialogue.tell(words)
