@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from functools import cache
 from pathlib import Path
 
@@ -62,13 +62,21 @@ ANY, FAULTY, SSH, NEVER = "any node", "its node", "`--ssh`", "no"
 
 
 @contextlib.contextmanager
-def broken(fault: str, folder: Path) -> Iterator[tuple[HostLab, MadeFault]]:
-    """Give a cluster with a fault. If the servers thwart the fault, it gets new hosts."""
+def broken(
+    fault: str,
+    folder: Path,
+    *,
+    monitoring: bool = True,
+    prepare: Callable[[HostLab], Coroutine[None, None, None]] | None = None,
+) -> Iterator[tuple[HostLab, MadeFault]]:
+    """Give a cluster with a fault, made after ``prepare``. If the servers thwart the fault, it gets new hosts."""
     for attempt in range(1, _ATTEMPTS + 1):
         place = folder / str(attempt)
         place.mkdir()
-        with lab_of_hosts(place, FAULTS[fault].size, tls=FAULTS[fault].tls, monitoring=True) as lab:
+        with lab_of_hosts(place, FAULTS[fault].size, tls=FAULTS[fault].tls, monitoring=monitoring) as lab:
             try:
+                if prepare is not None:
+                    asyncio.run(prepare(lab))
                 made = asyncio.run(_make(lab, fault))
             except (LabError, nats.errors.Error) as error:
                 if attempt == _ATTEMPTS:

@@ -91,12 +91,13 @@ class HostLab(Lab):
         # the lab writes its files as root
         subprocess.run(["chown", "-R", f"{SERVICE_USER}:{SERVICE_USER}", self.root / name], check=False)
         machine.sh("systemctl reset-failed; systemctl restart symphony", check=False)
-        return self._process(machine)
+        return self.server_of(machine)
 
     def log_of(self, name: str) -> str:
         return self[name].sh("journalctl --unit symphony --output cat").out
 
-    def _process(self, machine: Machine) -> Process:
+    def server_of(self, machine: Machine) -> Process:
+        """Return the server that runs on a host, or a process that is not alive."""
         for pid in children(machine.init):
             with contextlib.suppress(OSError):
                 if (words := Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1])[:1] == [PROGRAM]:
@@ -106,7 +107,7 @@ class HostLab(Lab):
     def follow_services(self) -> None:
         """Take over the servers that were started on the hosts."""
         for node in self.state.nodes:
-            node.process = self._process(self[node.address.name])
+            node.process = self.server_of(self[node.address.name])
         self.save()
 
     @contextlib.contextmanager

@@ -23,6 +23,9 @@ SERVICE_USER = 990
 HOME = "/var/operator"
 """Of root: nothing in the real one takes part."""
 
+PATIENCE = " --timeout 15s"
+"""On a busy machine, hosts behind SSH take longer than the default timeout."""
+
 _CGROUPS = Path("/sys/fs/cgroup")
 _BOOTS_WITHIN = 60.0
 _INHERITED = ("PYTHONPATH", "GOMAXPROCS", evidence_tap.VARIABLE)
@@ -85,8 +88,7 @@ class Machine:
     def doctor(self, arguments: str = "run") -> Done:
         """Run the doctor, whatever its exit status."""
         if "--timeout" not in arguments and arguments.startswith(("run ", "fix ", "verify ", "bundle ")):
-            # on a busy machine, hosts behind SSH take longer than the default timeout
-            arguments = arguments.replace(" --ssh", " --timeout 15s --ssh", 1)
+            arguments = arguments.replace(" --ssh", f"{PATIENCE} --ssh", 1)
         return self.sh(f"symphony-doctor {arguments}", check=False)
 
     def write(self, path: str, text: str) -> None:

@@ -1,0 +1,1 @@
+"""An operator on hosts who types only what the screen offers. See docs/development/healing.md."""

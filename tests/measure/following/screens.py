@@ -1,0 +1,50 @@
+"""What an operator who has read no documentation takes from a screen."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+_OFFER = re.compile(r"symphony-doctor (?!fix (?:undo|log))((?:run|fix|credentials|restart)\b[^`&\n]*)")
+_REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^Refused", re.MULTILINE)
+_USAGE_ERROR = 2
+
+
+@dataclass(frozen=True)
+class Screen:
+    """The output of one command. ``command`` has neither the name of the program nor the confirmations."""
+
+    command: str
+    text: str
+    status: int = 0
+
+    @property
+    def offers(self) -> list[str]:
+        """The doctor's commands from the top, also those in a sentence or in the steps by hand."""
+        return [each.strip() for each in _OFFER.findall(self.text)]
+
+    @property
+    def flaws(self) -> list[str]:
+        """The reasons why this command should not have been offered."""
+        is_refused = self.status == _USAGE_ERROR or (changes(self.command) and _REFUSAL.search(self.text))
+        flaws = {"was refused": is_refused, "offers itself": self.command in self.offers}
+        return [f"`{self.command}` {words}" for words, applies in flaws.items() if applies]
+
+    def says(self, pattern: str) -> bool:
+        """Tell whether the text matches, wherever its lines break."""
+        return re.search(pattern, " ".join(self.text.split())) is not None
+
+
+def changes(command: str) -> bool:
+    return not command.startswith("run")
+
+
+def next_offer(screens: Sequence[Screen]) -> str | None:
+    """Return the first command of the last screen that is new. After a change, a diagnosis is new again."""
+    typed: set[str] = set()
+    for each in screens:
+        if changes(each.command) and not each.flaws:
+            typed = set(filter(changes, typed))
+        typed.add(each.command)
+    return next((each for each in screens[-1].offers if each not in typed), None)

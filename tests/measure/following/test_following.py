@@ -1,0 +1,47 @@
+"""Whoever follows the screen ends with a repaired cluster, or with an instruction for a person."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.hosts.faults import FAULTS
+from tests.support.tools import ROOT
+
+from .screens import Screen, next_offer
+from .trial import INSTRUCTIONS, Trial, follow
+
+_EXTENDED = {"dead-node"}
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("fault", [pytest.param(x, marks=[pytest.mark.extended] * (x in _EXTENDED)) for x in FAULTS])
+def test_following_the_screen(fault: str, tmp_path: Path) -> None:
+    trial = follow(fault, tmp_path, tmp_path / "screens.log")
+    assert trial.failures == [], trial.transcript
+
+
+def test_only_the_documented_faults_may_need_a_person() -> None:
+    section = (ROOT / "docs/repairs.md").read_text().partition("## Faults that need a person")[2].partition("\n## ")[0]
+    assert INSTRUCTIONS.keys() - set(re.findall(r"`([a-z-]+)`", section)) <= {"dead-host", "slow-consumers"}
+
+
+def test_the_operator_takes_the_first_new_command_wherever_it_stands() -> None:
+    text = "Undo with `symphony-doctor fix undo 1`, or `symphony-doctor run`.\n  symphony-doctor credentials &&\n  nats"
+    first = Screen("run", text)
+    assert next_offer([first]) == "credentials"
+    assert next_offer([first, Screen("credentials", "Next: symphony-doctor run")]) == "run"
+    assert next_offer([first, Screen("credentials", text, 2)]) is None
+
+
+def test_each_way_to_fail_is_reported() -> None:
+    right = Trial("dead-node", [Screen("run", ""), Screen("fix", "")], written=1)
+    refused = Screen("fix", "Nothing will be changed.\n  symphony-doctor fix\n")
+    assert (right.result, right.failures) == ("healed", [])
+    assert replace(right, screens=[refused]).failures == ["`fix` was refused", "`fix` offers itself"]
+    assert replace(right, screens=right.screens * 2).failures == ["4 commands"]
+    assert replace(right, lost=["a"], written=0).failures == ["lost: a", "no write was acknowledged"]
+    assert replace(right, fault="orphan-data", left=["AC005"]).failures == ["left: AC005"]
