@@ -185,11 +185,13 @@ def inode_of(number: int, changed_at: int, source: str) -> str:
 
     ``changed_at`` is in nanoseconds. A server changes its store at each start, so that a copied disk has another time.
     """
-    return f"{number} {changed_at}" if changed_at % 1_000_000_000 and not device_of(source) else ""
+    # each overlay counts its inodes from the start, and replicas change their stores in the same tick of the clock
+    is_local = device_of(source) or source == "overlay"
+    return f"{number} {changed_at}" if changed_at % 1_000_000_000 and not is_local else ""
 
 
 def _local_mount(path: Path) -> tuple[str, str, str]:
-    """Return the ``shared_directory`` of a path on this machine, where its file system is mounted, and its disk."""
+    """Return the ``shared_directory`` of a path on this machine, where its file system is mounted, and from what."""
     try:
         real = os.path.realpath(path)
         table = Path("/proc/self/mounts").read_text(encoding="utf-8", errors="replace")
@@ -201,15 +203,15 @@ def _local_mount(path: Path) -> tuple[str, str, str]:
     if found is None:
         return "", "", ""
     share = shared_directory(found.kind, found.source, found.directory, real)
-    return share, found.directory, device_of(found.source)
+    return share, found.directory, found.source
 
 
-def _local_inode(path: Path, device: str) -> str:
+def _local_inode(path: Path, source: str) -> str:
     try:
         found = path.stat()
     except OSError:
         return ""
-    return inode_of(found.st_ino, found.st_ctime_ns, device)
+    return inode_of(found.st_ino, found.st_ctime_ns, source)
 
 
 class LocalFiles(FileSystem):
@@ -270,8 +272,10 @@ class LocalFiles(FileSystem):
         # as df counts: what is kept for root is neither used nor free
         usable = found.f_blocks - found.f_bfree + found.f_bavail
         size, free = usable * found.f_frsize, found.f_bavail * found.f_frsize
-        share, mount, device = _local_mount(path)
-        return Disk(size, free, share, found.f_files, found.f_favail, mount, device, _local_inode(path, device))
+        share, mount, source = _local_mount(path)
+        return Disk(
+            size, free, share, found.f_files, found.f_favail, mount, device_of(source), _local_inode(path, source)
+        )
 
     def open_log(self, path: Path) -> OpenLog:
         """Open a log without waiting for its other end."""
