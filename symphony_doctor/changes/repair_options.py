@@ -40,6 +40,12 @@ class RepairOptions(Struct, frozen=True):
         """Return the parameters that every action gets."""
         return {"lost": ",".join(self.lost)} if self.lost else {}
 
+    @property
+    def service_options(self) -> tuple[str, ...]:
+        """Return ``services`` as options of another command."""
+        values = (f"{name}={command}" if name else command for name, command in self.services.items())
+        return tuple(word for each in values for word in ("--service", each))
+
     def others(self, report: Report) -> frozenset[str]:
         """Return the IDs of the findings that ``findings`` excludes."""
         codes = {each.partition("-")[0] for each in self.findings}

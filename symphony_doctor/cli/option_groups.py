@@ -19,7 +19,10 @@ GROUPS: Final = {
     "Report": ("format_", "json", "is_json", "output", "verbose", "quiet", "no_color", "fail_on", "baseline"),
     "Checks": ("selected", "ignored", "checks_directories", "samples", "interval"),
     "Waiting and watching": ("wait", "watch", "every", "capture", "keep"),
-    "Repair": ("fix", "dry_run", "yes", "yes_destructive", "journal", "repair_creds", "lost", "restart", "services"),
+    "Repair": (
+        *("fix", "dry_run", "yes", "yes_destructive", "restart", "allow_pause", "system_key", "temporary_keys"),
+        *("journal", "repair_creds", "lost", "services"),
+    ),
 }
 """The names of the options' parameters, in the order of the help."""
 

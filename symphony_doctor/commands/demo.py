@@ -104,11 +104,12 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)
     frame = open_frame(request, repair_options, checks)
     frame.dialogue = replace(frame.dialogue, err=click.echo)
-    outcomes = await Repair(frame).apply_plan((await frame.diagnose())[0])
-    for outcome in outcomes:
+    repair = Repair(frame)
+    await repair.once((await frame.diagnose())[0])
+    for outcome in repair.outcomes:
         if outcome.planned.step.waits:
             await lab.restart_node(outcome.planned.step["node"])
-    return bool(outcomes)
+    return bool(repair.outcomes)
 
 
 def _say(text: str) -> None:

@@ -25,9 +25,11 @@ from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import DURATION, NO_COLOR, OUTPUT, WAIT, Option, OptionSet, codes
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
+    ALLOW_PAUSE,
     DRY_RUN,
     LOST,
     SERVICE,
+    SYSTEM_KEY,
     YES,
     YES_DESTRUCTIVE,
     change_options,
@@ -90,10 +92,12 @@ class ReportOptions(Struct, frozen=True):
         verbosity = -1 if self.quiet else self.verbose + bool(self.verbose and is_debugging())
         write(report, known, format_=self.format_, output=self.output, color=not self.no_color, verbosity=verbosity)
 
-    def finish(self, report: Report, known: Secrets, *, has_failed_repair: bool = False) -> int:
-        """Write the final report, and return the exit status."""
+    def finish(
+        self, report: Report, known: Secrets, *, has_failed_repair: bool = False, shown: Report | None = None
+    ) -> int:
+        """Write the final report, or the one that is ``shown`` in its place, and return its exit status."""
         report = narrow(report, self.baseline)
-        self.write(report, known)
+        self.write(report if shown is None else narrow(shown, self.baseline), known)
         return exit_status(report, Severity[self.fail_on.upper()], self.format_, has_failed_repair=has_failed_repair)
 
 
@@ -179,6 +183,8 @@ REPAIRS: Final = change_options(
     YES_DESTRUCTIVE,
     *ACCOUNT_ACCESS,
     Option("--restart", is_flag=True, help="With --fix: restart nodes if a repair needs it, one at a time."),
+    ALLOW_PAUSE,
+    SYSTEM_KEY,
     SERVICE,
 )
 
@@ -281,6 +287,27 @@ def command(target: Target, reporting: ReportOptions, watching: WatchOptions, op
     return diagnose(request_of(target), reporting, watching, options, fix=fix)
 
 
+def _check_options(
+    request: Request, reporting: ReportOptions, watching: WatchOptions, options: RepairOptions, *, fix: bool
+) -> None:
+    """Raise ``UsageError`` for options that contradict each other."""
+    format_, output, wait = reporting.format_, reporting.output, reporting.wait
+    watch, capture, keep = watching.watch, watching.capture, watching.keep
+    if request.bundles and (fix or wait):
+        raise UsageError("--bundle contains past data and cannot be used with --wait, --fix or fix")
+    unused = {"--dry-run": options.dry_run, "--yes": options.yes, "--restart": options.restart}
+    unused |= {"--system-key": options.system_key, "--allow-pause": options.allow_pause}
+    if not fix and any(unused.values()):
+        raise UsageError(f"{next(name for name, is_given in unused.items() if is_given)} works only with --fix")
+    if (capture is not None and not watch) or (keep is not None and capture is None):
+        raise UsageError("--keep works only with --capture" if capture is None else "--capture works only with --watch")
+    if watch:
+        if format_ != "terminal" and output is None:
+            raise UsageError("--watch with --format also needs --output FILE, which is replaced after each diagnosis")
+        bundle, is_narrowed = bool(request.bundles), reporting.baseline is not None
+        check(others={"--fix": fix, "--wait": bool(wait), "--bundle": bundle, "--baseline": is_narrowed})
+
+
 def diagnose(
     request: Request,
     reporting: ReportOptions,
@@ -293,18 +320,7 @@ def diagnose(
     """Diagnose, watch or repair a cluster, and return the exit status."""
     format_, output, wait = reporting.format_, reporting.output, reporting.wait
     watch, capture, keep = watching.watch, watching.capture, watching.keep
-    if request.bundles and (fix or wait):
-        raise UsageError("--bundle contains past data and cannot be used with --wait, --fix or fix")
-    unused = {"--dry-run": options.dry_run, "--yes": options.yes, "--restart": options.restart}
-    if not fix and any(unused.values()):
-        raise UsageError(f"{next(name for name, is_given in unused.items() if is_given)} works only with --fix")
-    if (capture is not None and not watch) or (keep is not None and capture is None):
-        raise UsageError("--keep works only with --capture" if capture is None else "--capture works only with --watch")
-    if watch:
-        if format_ != "terminal" and output is None:
-            raise UsageError("--watch with --format also needs --output FILE, which is replaced after each diagnosis")
-        bundle, is_narrowed = bool(request.bundles), reporting.baseline is not None
-        check(others={"--fix": fix, "--wait": bool(wait), "--bundle": bundle, "--baseline": is_narrowed})
+    _check_options(request, reporting, watching, options, fix=fix)
     loaded = load_checks(reporting.checks_directories, request.judging)
     findings = frozenset(each for each in codes(reporting.selected) if _FINDING.fullmatch(each))
     if findings and not fix:
@@ -315,21 +331,21 @@ def diagnose(
         check_writable(output)
     repair_options = replace(options, findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
-    known, problems, has_failed = new_secrets(), not_loaded(loaded), False
+    known, problems = new_secrets(), not_loaded(loaded)
     run_checks = partial(diagnose_cluster, checks=checks, known=known, problems=problems)
     if fix:
         from symphony_doctor.workflows.fix import diagnose_and_repair
         from symphony_doctor.workflows.frames import open_frame
 
         frame = open_frame(request, repair_options, loaded.checks, problems, known=known, is_json=not say_on_stdout)
-        plugins, is_shown = providers(reporting.checks_directories), format_ == "terminal" and output is None
-        report, has_failed = run_interruptible(
-            diagnose_and_repair(frame, checks, plugins, wait or 0.0, is_shown=is_shown)
-        )
-    elif watch:
+        shown = choose(loaded, (), codes(reporting.ignored)) if format_ == "terminal" and output is None else ()
+        plugins = providers(reporting.checks_directories)
+        done = run_interruptible(diagnose_and_repair(frame, checks, plugins, wait or 0.0, shown=shown))
+        if done.shown is None and say_on_stdout and not reporting.verbose:
+            reporting = replace(reporting, quiet=True)
+        return reporting.finish(done.report, known, has_failed_repair=done.has_failed, shown=done.shown)
+    if watch:
         save = partial(reporting.write, known=known) if output else None
         repeat = partial(keep_watching, run_checks, request, known, every=watching.every, color=not reporting.no_color)
         run_interruptible(repeat(save=save, capture=_capturing(capture, keep or _KEPT, request, known)))
-    else:
-        report = run_interruptible(run_checks(request, wait=wait or 0.0, stoppable=True))
-    return reporting.finish(report, known, has_failed_repair=has_failed)
+    return reporting.finish(run_interruptible(run_checks(request, wait=wait or 0.0, stoppable=True)), known)

@@ -58,6 +58,11 @@ class Step(Struct, frozen=True):
     operation: Operation | None = None
     targets: tuple[str, ...] = ()
 
+    @property
+    def stops(self) -> tuple[str, ...]:
+        """Return the nodes that the step itself stops and starts: its parameter ``nodes``."""
+        return tuple(filter(None, dict(self.parameters).get("nodes", "").split(",")))
+
     def __getitem__(self, name: str) -> str:
         """Return a parameter by its name. Raises ``KeyError`` if it is missing."""
         return dict(self.parameters)[name]

@@ -2,11 +2,47 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from enum import StrEnum
 
 from msgspec import Struct
 
 from symphony_doctor.model.action import Step
+
+
+class Permit(StrEnum):
+    """What ``--yes`` alone does not permit, with the option that does."""
+
+    RESTART = "--restart"
+    ALLOW_PAUSE = "--allow-pause"
+    SYSTEM_KEY = "--system-key"
+    TEMPORARY_KEYS = "--temporary-keys"
+
+    @classmethod
+    def options(cls, permits: Collection[Permit]) -> tuple[str, ...]:
+        """Return the options of some permits, always in the same order."""
+        return tuple(each.value for each in cls if each in permits)
+
+
+class PlannedRestart(Struct, frozen=True):
+    """A node that ``command`` starts or restarts after the steps, unless the gate has an ``obstacle``.
+
+    Without a command the doctor cannot do it. ``findings`` need nothing but this restart.
+    """
+
+    node: str
+    command: str
+    obstacle: str = ""
+    costs: tuple[str, ...] = ()
+    permits: frozenset[Permit] = frozenset()
+    findings: tuple[str, ...] = ()
+    is_later: bool = False
+    """only the diagnosis after the steps shows whether it is needed"""
+
+    @property
+    def is_possible(self) -> bool:
+        """Tell whether the doctor can do it."""
+        return bool(self.command) and not self.obstacle
 
 
 class PlannedStep(Struct, frozen=True):

@@ -26,7 +26,6 @@ from symphony_doctor.model.action import (
     PROCEDURE,
     Access,
     Action,
-    Refusal,
     RepairFailed,
     RepairRefused,
     RepairUncertain,
@@ -35,9 +34,9 @@ from symphony_doctor.model.action import (
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.model.plan import Outcome, Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
+from symphony_doctor.remedies.plan import lack_of_room, repair_of
 from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
 from symphony_doctor.remedies.step_io import Compose, Join, StepIO
 from symphony_doctor.safety.prediction import Prediction
@@ -146,10 +145,8 @@ def _has_worked(verdicts: Iterable[Verdict]) -> bool:
     return not {Verdict.FIXED, Verdict.WRITTEN}.isdisjoint(verdicts)
 
 
-def _left_out(planned: PlannedStep, agreed: frozenset[str], alike: Sequence[Verdict]) -> str:
+def _left_out(alike: Sequence[Verdict]) -> str:
     """Return the reason to skip a step, or an empty string. ``alike`` are the verdicts of earlier steps of its kind."""
-    if planned.id not in agreed:
-        return "not confirmed"
     failed = sum(map(alike.count, (Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED)))
     return _FAILS if failed >= _ATTEMPTS and not _has_worked(alike) else ""
 
@@ -186,8 +183,8 @@ class Executor(Struct, frozen=True):
         """Return the frame. Its diagnosis after one batch is the one before the next."""
         return self.change.frame
 
-    async def carry_out(self, plan: Plan, agreed: frozenset[str]) -> tuple[Outcome, ...]:
-        """Apply the steps whose ids are in ``agreed``, in order, and return the outcome of each step."""
+    async def carry_out(self, plan: Plan) -> tuple[Outcome, ...]:
+        """Apply the steps in order, and return the outcome of each step."""
         self.frame.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
         outcomes: dict[str, Outcome] = {}
         for batch in batches(plan.steps, {name for name, action in self.actions.items() if action.scales}):
@@ -201,9 +198,7 @@ class Executor(Struct, frozen=True):
             )
             chosen = []
             for planned in batch:
-                reason = (
-                    "its cause is not repaired" if is_blocked else _left_out(planned, agreed, earlier[_kind(planned)])
-                )
+                reason = "its cause is not repaired" if is_blocked else _left_out(earlier[_kind(planned)])
                 if reason:
                     outcomes[planned.id] = Outcome(planned, Verdict.LEFT_OUT, reason)
                 else:
@@ -359,14 +354,11 @@ class Executor(Struct, frozen=True):
         """
         if found is None:
             return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
-        remedy = proposal(found)
-        if remedy is not None and remedy.refused_action is not None:
-            return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {remedy.title}")
-        if remedy is None or (remedy.action or PROCEDURE) != planned.step.action:
-            return Outcome(planned, Verdict.REFUSED, "the cluster changed since the plan: a different repair is needed")
-        steps = steps_of(remedy, cluster, self.actions, self.repair_access, self.frame.options.parameters)
-        if isinstance(steps, Refusal):
+        steps = repair_of(found, cluster, self.actions, self.repair_access, self.frame.options.parameters)
+        if isinstance(steps, DeclinedStep):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
+        if all(each.action != planned.step.action for each in steps):
+            return Outcome(planned, Verdict.REFUSED, "the cluster changed since the plan: a different repair is needed")
         if planned.step not in steps:
             return Outcome(
                 planned, Verdict.REFUSED, "the cluster changed since the plan: the step is no longer correct"

@@ -52,20 +52,12 @@ def make_plan(
         root = roots[found.id]
         if root != found.id and root not in repaired:
             continue
-        remedy = proposal(found)
-        # only root causes are listed as declined
-        is_root = root == found.id
-        if is_root and remedy is not None and remedy.refused_action is not None:
-            declined.append(
-                DeclinedStep(found.id, found.code, found.finding.title, remedy.refused_action, remedy.title)
-            )
-        if remedy is None or remedy.refused_action is not None:
+        steps = repair_of(found, cluster, by_name, repair_access, extra or {})
+        if not steps:
             continue
-        steps = steps_of(remedy, cluster, by_name, repair_access, extra or {})
-        if isinstance(steps, Refusal):
-            action = remedy.action or PROCEDURE
-            if is_root:
-                declined.append(DeclinedStep(found.id, found.code, found.finding.title, action, steps.reason))
+        if isinstance(steps, DeclinedStep):
+            # only root causes are listed as declined
+            declined += [steps] if root == found.id else []
         else:
             taken.append((found, steps))
             if not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps):
@@ -114,11 +106,45 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
     }
 
 
-def proposal(found: ReportedFinding) -> Remedy | None:
-    """Return the remedy to apply: the first with an action, else the first remedy if it is a procedure."""
-    remedies = found.finding.remedies
-    chosen = next((each for each in remedies if each.action or each.refused_action), None)
-    return chosen or next((each for each in remedies[:1] if is_procedure(each)), None)
+def first_remedy(found: ReportedFinding) -> Remedy | None:
+    """Return the first remedy of a finding, with only its own restarts."""
+    return next((each.alone or each for each in found.finding.remedies), None)
+
+
+def proposals(found: ReportedFinding) -> list[Remedy]:
+    """Return the remedies to try in turn: the first one if it is a procedure, the first action, and safe actions."""
+    remedies = [each.alone or each for each in found.finding.remedies]
+    actions = [each for each in remedies if each.action or each.refused_action]
+    procedures = [each for each in remedies[:1] if each not in actions and is_procedure(each)]
+    every = [*procedures, *actions[:1], *(each for each in actions[1:] if each.risk is Risk.SAFE)]
+    return [*every[:1], *(each for each in every[1:] if not each.is_choice)]
+
+
+def is_choice(found: ReportedFinding) -> bool:
+    """Tell whether the repair of a finding is a decision of the operator."""
+    return any(each.is_choice for each in proposals(found))
+
+
+def repair_of(
+    found: ReportedFinding,
+    cluster: Cluster,
+    actions: Mapping[str, Action],
+    repair_access: RepairAccess,
+    extra: Mapping[str, str],
+) -> tuple[Step, ...] | DeclinedStep:
+    """Return the steps of the first remedy that is accepted, else the refusal of the first action."""
+    refusals: list[tuple[str, str]] = []
+    for remedy in proposals(found):
+        if remedy.refused_action is not None:
+            refusals.append((remedy.refused_action, remedy.title))
+            break
+        steps = steps_of(remedy, cluster, actions, repair_access, extra)
+        if not isinstance(steps, Refusal):
+            return steps
+        refusals.append((remedy.action or PROCEDURE, steps.reason))
+    if not refusals:
+        return ()
+    return DeclinedStep(found.id, found.code, found.finding.title, *min(refusals, key=lambda it: it[0] == PROCEDURE))
 
 
 def steps_of(
@@ -150,8 +176,7 @@ def steps_of(
             return Refusal(_not_here(away[0], cluster))
         if step.access is None and (reason := _unchangeable(step, cluster)):
             return Refusal(reason)
-        nodes = dict(step.parameters).get("nodes", "")
-        if uncontrolled := [name for name in nodes.split(",") if name and name not in repair_access.shells]:
+        if uncontrolled := [name for name in step.stops if name not in repair_access.shells]:
             return Refusal(_not_controlled(uncontrolled, repair_access))
     steps = tuple(_with_key(step, repair_access, cluster) for step in steps)
     judged = [_with_cost(step, prediction, () if remedy.action else remedy.procedure) for step in steps]
@@ -175,7 +200,7 @@ def _with_key(step: Step, repair_access: RepairAccess, cluster: Cluster) -> Step
 def _not_here(name: str, cluster: Cluster) -> str:
     node = cluster.node(name)
     if node is None or node.directory is None:
-        return f"the files of {name} are not on this machine. Run the doctor there, or use --node"
+        return f"the files of {name} are not on this machine. Use --ssh or --node, or run the doctor there"
     where = f"the doctor does not change the files of {name} at {node.directory}"
     return f"{where}. On that machine, run the commands of the finding, or the doctor"
 
@@ -207,7 +232,7 @@ def _not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
 def _not_controlled(names: list[str], repair_access: RepairAccess) -> str:
     if not repair_access.shells:
         return "the repair stops nodes. Use --restart"
-    return f"the directory of {', '.join(sorted(names))} is missing. Use --node"
+    return f"the directory of {', '.join(sorted(names))} is missing. Use --ssh or --node"
 
 
 def _with_cost(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]) -> Step | Refusal:

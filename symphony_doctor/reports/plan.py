@@ -4,43 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from msgspec import Struct
-
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import block_lines, blocks_of
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedRestart, PlannedStep
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep
+from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._words import ascii_only, plural
 
 _MOST_DECLINED = 3
+_WIDTH = 80
 
 Render = Callable[[Iterable[AnyStep | Command | str]], Iterable[Command]]
 """Returns the commands of the steps that a repair leaves to a person."""
 
 
-class PlannedRestart(Struct, frozen=True):
-    """A node that is started or restarted after the steps, by ``command``; ``obstacle`` is why not at this moment.
+def plan_text(plan: Plan, *, render: Render, restarts: bool = False, before: str = "", after: str = "") -> str:
+    """Return the steps with their places, risks and results, and the findings that are not repaired.
 
-    Without a command the doctor cannot do it.
+    With ``restarts`` the doctor does itself what follows the steps. ``before`` and ``after`` are the other parts of
+    the plan.
     """
-
-    node: str
-    command: str
-    obstacle: str = ""
-
-
-def plan_text(plan: Plan, *, render: Render, restarts: bool = False) -> str:
-    """Return what is going to be done, where, at which risk and what it will look like; and what is not.
-
-    With ``restarts`` the doctor does itself what follows the steps.
-    """
-    nothing = "No file or stream needs a change." if restarts and not plan.declined else "Nothing will be changed."
-    lines = [f"Plan {plan.id}: {plural(len(plan.steps), 'step')}" if plan.steps else nothing]
-    text = _text(lines)
+    heading = f"Plan {plan.id}: {plural(len(plan.steps), 'step')}" if plan.steps else f"Plan {plan.id}"
+    text = _text([heading if plan.steps or before or after else "Nothing will be changed."]) + before
     shown: dict[tuple[str, tuple[str, ...]], str] = {}
     previous: PlannedStep | None = None
     for planned in plan.steps:
@@ -52,9 +41,21 @@ def plan_text(plan: Plan, *, render: Render, restarts: bool = False) -> str:
         text += _text(["", *_step(planned, same if same != planned.id else "")])
         if planned.step.afterwards and not restarts:
             text += f"    then, by hand:\n{_commands(render(planned.step.afterwards), 8)}"
+    text += after
     if plan.declined:
         text += _text(["", "Not repaired:", *_declined(plan.declined)])
     return text
+
+
+def access_text(sentences: Iterable[str], undecided: Iterable[ReportedFinding]) -> str:
+    """Return how the plan gets the system account, and the findings whose steps depend on it."""
+    lines = ["", "Get access to the system account:"]
+    lines += (line for each in sentences for line in wrap(one_line(each), _WIDTH, "    ", "      "))
+    problems = [f"    {each.code} {one_line(each.finding.title)}" for each in undecided]
+    if problems:
+        lines += ["", "Then plan and apply the repair of:", *problems]
+        lines.append("    It can restart the nodes named, and give the account a temporary key.")
+    return _text(lines)
 
 
 def restarts_text(restarts: Iterable[PlannedRestart]) -> str:
@@ -62,9 +63,10 @@ def restarts_text(restarts: Iterable[PlannedRestart]) -> str:
     every = tuple(restarts)
     if not every:
         return ""
-    lines = ["", "Then restart, one node at a time. Each must be healthy before the next one:"]
+    lines = ["", "Start or restart, one node at a time. Each must be healthy before the next:"]
     for each in every:
         lines.append(f"    {one_line(each.node)}: {one_line(each.command) or 'by hand'}")
+        lines += (f"        meanwhile: {one_line(cost)}" for cost in each.costs)
         if each.obstacle:
             lines.append(f"        only once this is resolved: {one_line(each.obstacle)}")
     return _text(lines)
@@ -98,6 +100,15 @@ def left_text(report: Report, *, is_shown: bool = False) -> str:
             lines += [f"  {item.code} {one_line(finding.title)}"]
             lines += [f"      {one_line(needed)}"] if needed else []
     return _text(["To do by hand:", *lines]) if lines else ""
+
+
+def next_text(report: Report, diagnosis: str) -> str:
+    """Return the problems that a repair has left, and the first offer for one, else the command ``diagnosis``."""
+    problems = [each for each in report.roots if each.severity > Severity.INFO]
+    offers = ((each, it.fix_command) for each in problems for it in each.finding.remedies if it.fix_command)
+    if offer := next(offers, None):
+        return f"To repair {offer[0].code}:\n  {offer[1]}\n"
+    return f"{left_text(report)}To see the steps:\n  {diagnosis}\n" if problems else ""
 
 
 def _commands(commands: Iterable[Command | str], indent: int) -> str:
@@ -140,7 +151,7 @@ def _declined(steps: Iterable[DeclinedStep]) -> Iterator[str]:
         yield from (f"  {code} {problem}" for problem in problems[:_MOST_DECLINED])
         if len(problems) > _MOST_DECLINED:
             yield f"  and {len(problems) - _MOST_DECLINED} more"
-        yield f"      {action} was refused: {one_line(reason)}"
+        yield f"      {f'{action} was refused: ' if action else ''}{one_line(reason)}"
 
 
 def _text(lines: list[str]) -> str:

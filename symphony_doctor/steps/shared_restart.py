@@ -39,7 +39,7 @@ def share_restart(report: Report) -> Report:
         if found.id not in shared:
             return found
         first = _with_all(shared[found.id], restarts) if found.id == last else _without(shared[found.id])
-        return found.with_remedies((first, *found.finding.remedies[1:]))
+        return found.with_remedies((replace(first, alone=shared[found.id]), *found.finding.remedies[1:]))
 
     return replace(report, findings=tuple(map(changed, report.findings)))
 

@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from symphony_doctor.changes.node_services import services_in
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.console.progress import checking_notice
@@ -58,7 +59,13 @@ async def diagnose_cluster(
     return for_people(*await diagnose_with_snapshot(request, checks, known, confirms=True, **options), request)
 
 
-def for_people(report: Report, cluster: Cluster, request: Request) -> Report:
+def for_people(
+    report: Report,
+    cluster: Cluster,
+    request: Request,
+    given: RepairOptions | None = None,
+    attempted: Collection[str] = (),
+) -> Report:
     """Return the report with the command that sees more, and with the commands of `fix` that repair its findings."""
     report = replace(report, next_command=next_command(report, cluster, request))
     if request.bundles or not any(each.finding.remedies for each in report.roots):
@@ -66,7 +73,9 @@ def for_people(report: Report, cluster: Cluster, request: Request) -> Report:
     from symphony_doctor.workflows.fix_offers import with_fix_commands
 
     services = services_in(cluster, request)
-    return with_fix_commands(report, cluster, request, options_of(request, cluster), services)
+    return with_fix_commands(
+        report, cluster, request, options_of(request, cluster), services, given=given, attempted=attempted
+    )
 
 
 async def diagnose_with_snapshot(

@@ -8,12 +8,15 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.frame import Change, Frame, Outdated
+from symphony_doctor.changes.frame import Change, Frame, GateRefused, Outdated
+from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.restarter import RestartFailed
+from symphony_doctor.changes.system_access import KeyFailed, adding_key
 from symphony_doctor.engine.gating import Gating
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
@@ -21,25 +24,38 @@ from symphony_doctor.join.configuration import compose_files
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Command, confirmation
-from symphony_doctor.model.finding import Risk, Severity
-from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, Verdict
+from symphony_doctor.model.command import Command, Operation, shell_line
+from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.plan import DeclinedStep, Outcome, Permit, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
+from symphony_doctor.model.words import join_names
 from symphony_doctor.remedies.executor import SETTLE, Executor
-from symphony_doctor.remedies.plan import make_plan
+from symphony_doctor.remedies.plan import is_choice
 from symphony_doctor.remedies.saved_report import limit_to_saved, read_saved
-from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text, plan_text, restarts_text
+from symphony_doctor.reports.plan import (
+    access_text,
+    afterwards_text,
+    left_text,
+    next_text,
+    outcome_text,
+    plan_text,
+    restarts_text,
+)
 from symphony_doctor.safety.gate import Ground
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_of
-from symphony_doctor.workflows.fix_restarts import planned_restarts, restart_nodes, with_new_files
+from symphony_doctor.workflows.fix_agreement import Agreement
+from symphony_doctor.workflows.fix_planner import Planner, WholePlan, declining, permits_of
+from symphony_doctor.workflows.fix_restarts import applied, restart_nodes, restarts_for, with_new_files
 from symphony_doctor.workflows.join import join_for_fix
 
-_ROUNDS = 4
+_UNTOUCHED = frozenset({Verdict.REFUSED, Verdict.NOT_NEEDED, Verdict.LEFT_OUT})
+
+_ROUNDS = 5
 """Diagnoses that are followed by repairs: a repaired cause can uncover another one."""
 
 
@@ -59,130 +75,221 @@ def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Acti
     )
 
 
+class Repaired(Struct, frozen=True):
+    """The end of a repair. ``report`` is about the selected checks, and decides the exit status.
+
+    ``shown`` is the report for a person; ``None`` if nothing was changed, and the messages have the next step.
+    """
+
+    report: Report
+    shown: Report | None
+    has_failed: bool
+
+
 async def diagnose_and_repair(
     frame: Frame,
     chosen: Sequence[Check],
     providers: Sequence[Provider] = (),
     wait: float = 0.0,
     *,
-    is_shown: bool = False,
-) -> tuple[Report, bool]:
-    """Repair the findings of the ``chosen`` checks. Return the report of what is left, and whether a repair failed.
+    shown: Sequence[Check] = (),
+) -> Repaired:
+    """Repair the findings of the ``chosen`` checks.
 
-    ``is_shown``: the person who reads the messages reads this report next.
+    ``shown`` are the checks of the report that follows the messages on the same screen, if one does.
     """
+    tell, request = frame.dialogue.tell, frame.request
     report, _ = await frame.diagnose(chosen, wait)
     if await frame.remove_left_keys():
         report, _ = await frame.diagnose(chosen, 0.0)
-    repair, is_outdated = Repair(frame, providers), False
+    repair, is_stopped = Repair(frame, providers), False
     try:
         report = await repair.in_rounds(report, chosen)
-    except Outdated as error:
-        frame.dialogue.tell(f"{error}.")
-        (report, _), is_outdated = await frame.diagnose(chosen), True
+    except (Outdated, GateRefused, KeyFailed, RestartFailed) as error:
+        tell(f"{error}.")
+        (report, _), is_stopped = await frame.diagnose(chosen), True
+    report = whole = repair.for_people(report)
+    has_failed = is_stopped or _has_failed(repair.outcomes, report) or bool(repair.restarts and report.pending_restart)
+    if shown and not repair.has_changed:
+        diagnosis = (
+            report.next_command if "--ssh" in report.next_command[-1:] else ("symphony-doctor", "run", *request.options)
+        )
+        tell(next_text(report, shell_line(*diagnosis)))
+        return Repaired(report, None, has_failed)
+    if len(shown) > len(chosen):
+        await frame.wait_for(repair.has_settled, SETTLE, shown)
+        whole = repair.for_people(frame.report if frame.report.is_healthy else (await frame.diagnose(shown, 0.0))[0])
+        if report.is_healthy and not whole.is_healthy:
+            tell("The selected checks pass, and decide the exit status. The whole cluster:")
     if repair.outcomes or repair.restarts:
-        frame.dialogue.tell(left_text(report, is_shown=is_shown))
-    pending = sorted(name for name, former in repair.former_servers.items() if still_runs(frame.cluster, name, former))
-    report = replace(
-        report,
-        differences=tuple(dict.fromkeys(text for each in repair.outcomes for text in each.differences)),
-        pending_restart=("symphony-doctor", "restart", *pending, *frame.request.options) if pending else (),
-    )
-    has_failed = is_outdated or _has_failed(repair.outcomes, report) or bool(repair.restarts and pending)
-    return for_people(report, frame.cluster, frame.request), has_failed
+        tell(left_text(whole, is_shown=bool(shown)))
+    return Repaired(report, whole, has_failed)
 
 
 class Repair:
-    """The repairs of one call. ``former_servers`` has the server id of each node that got new files while it ran."""
+    """The repairs of one call. A person at a terminal is offered every permit; otherwise the options decide."""
 
     def __init__(self, frame: Frame, providers: Sequence[Provider] = ()) -> None:
         self.restarts = frame.options.restart and not frame.options.dry_run
         self.outcomes: list[Outcome] = []
-        self.former_servers: dict[str, str] = {}
+        self.has_changed = False
         self._frame, self._actions = frame, all_actions(providers, frame.dialogue.tell)
+        self._permits = frozenset(Permit) if frame.dialogue.can_ask else permits_of(frame.options)
+        self._agreement = Agreement(frame.dialogue, frame.options.confirmed)
         self._tried: set[tuple[str, str]] = set()
+        self._attempted: set[str] = set()
+        self._known: set[str] = set()
         self._shown: set[str] = set()
+        self._former_servers: dict[str, str] = {}
+        self._has_restarted = False
+
+    def has_settled(self, report: Report) -> bool:
+        """Tell whether a report has no new error that can pass."""
+        return has_settled(report, self._known, is_electing=self._has_restarted)
+
+    def for_people(self, report: Report) -> Report:
+        """Return a report with what only this repair knows, and with the next commands."""
+        frame, command = self._frame, tuple[str, ...]()
+        if pending := sorted(name for name, it in self._former_servers.items() if still_runs(frame.cluster, name, it)):
+            planner = self._planner()
+            needed = {it for name in pending for it in planner.restart(name, Operation.RESTART, [*Permit]).permits}
+            flags = (*Permit.options(needed - {Permit.RESTART}), *frame.options.service_options)
+            command = ("symphony-doctor", "restart", *pending, *flags, *frame.request.options)
+        differences = tuple(dict.fromkeys(text for each in self.outcomes for text in each.differences))
+        report = replace(report, differences=differences, pending_restart=command)
+        return for_people(report, frame.cluster, frame.request, frame.options, self._attempted)
 
     async def in_rounds(self, report: Report, chosen: Sequence[Check]) -> Report:
         """Repair and restart, and return the last report of the ``chosen`` checks.
 
-        With ``--restart``, repeat while there is progress. A restarted node can reveal further faults, and
-        a refused step can become possible.
+        With restarts or new access, repeat while there is progress. Both can reveal further faults, and a refused step
+        can become possible.
         """
-        frame, known, was_restarted = self._frame, set[str](), False
-        unchosen = {each.code for each in frame.checks} - {each.code for each in chosen}
-        failed_restarts: set[tuple[str, str]] = set()
-        for _ in range(_ROUNDS if self.restarts else 1):
-            known |= {found.id for found in report.findings}
+        frame = self._frame
+        for _ in range(_ROUNDS):
             cluster = frame.cluster
-            fresh, restarted = await self.apply_plan(report), frozenset[str]()
-            # a restart can make a replica that lacks messages the leader
-            has_differences = any(each.differences for each in fresh)
-            if self.restarts and not has_differences:
-                if unchosen and not fresh:
-                    # the last state still holds, but a restart depends on more than the selected checks
-                    frame.report = judge(frame.request, frame.checks, frame.cluster)
-                ignored = unchosen | frame.options.others(frame.report)
-                restarted = await restart_nodes(frame, fresh, failed_restarts, ignored)
-            was_restarted |= bool(restarted)
-            failed_restarts |= {(found.id, name) for found in report.roots for name in restarted}
-            # what failed while a node was away may work now
-            final = (each for each in fresh if not restarted or each.verdict in {Verdict.FIXED, Verdict.WRITTEN})
-            self._tried |= {(each.planned.finding, each.planned.step.action) for each in final}
+            goes_on = await self.once(report, {each.code for each in frame.checks} - {each.code for each in chosen})
             if frame.cluster is cluster:
                 break
-            await frame.wait_for(partial(has_settled, known=known, is_electing=was_restarted), SETTLE, chosen)
+            await frame.wait_for(self.has_settled, SETTLE, chosen)
             report = frame.report
-            if has_differences or not (fresh or restarted) or all(it.severity <= Severity.INFO for it in report.roots):
+            if not goes_on or not any(it.severity > Severity.INFO or it.id in self._attempted for it in report.roots):
                 break
         return report
 
-    async def apply_plan(self, report: Report) -> tuple[Outcome, ...]:
-        """Plan the repairs of a report, show them, and apply those that are confirmed. Raises ``Outdated``."""
+    async def once(self, report: Report, unchosen: Collection[str] = ()) -> bool:
+        """Plan the repairs of a report, show them, and apply those that are confirmed. Tell whether to plan again."""
+        frame, planner, name = self._frame, self._planner(), secrets.token_hex(3)
+        if unchosen:
+            # a restart depends on more than the selected checks
+            frame.report = judge(frame.request, frame.checks, frame.cluster)
+        self._known |= {found.id for found in (*report.findings, *frame.report.findings)}
+        whole = self._plan(planner, name, report)
+        self._show(whole)
+        if frame.options.dry_run:
+            return False
+        whole = self._agreement.confirm(whole)
+        if not whole.has_work:
+            return False
+        self.restarts |= Permit.RESTART in whole.permits or any(each.command for each in whole.restarts)
+        self._attempted |= whole.repaired
+        async with AsyncExitStack() as stack:
+            if whole.key is not None:
+                self._permits -= {Permit.SYSTEM_KEY}
+                await stack.enter_async_context(
+                    adding_key(await stack.enter_async_context(frame.change("")), whole.key)
+                )
+                self.has_changed = self._has_restarted = True
+                if whole.key.is_extra:
+                    return True
+            fresh = await self._apply(whole, planner.access(whole.permits | permits_of(frame.options)))
+            # a restart can make a replica that lacks messages the leader
+            if any(each.differences for each in fresh):
+                return False
+            restarted = frozenset[str]()
+            if self.restarts:
+                ignored = {*unchosen, *frame.options.others(frame.report)}
+                restarted = await restart_nodes(frame, fresh, self._tried, ignored, whole.restarts)
+        self._has_restarted |= bool(restarted)
+        self.has_changed |= bool(restarted)
+        self._tried |= {(found.id, node) for found in report.roots for node in restarted}
+        # what failed while a node was away may work now
+        final = applied(fresh) if restarted else [each.planned for each in fresh]
+        self._tried |= {(each.finding, each.step.action) for each in final}
+        return self.restarts and bool(fresh or restarted)
+
+    def _planner(self) -> Planner:
+        cluster, request = self._frame.cluster, self._frame.request
+        return Planner(cluster, request, self._frame.options, self._actions, services_in(cluster, request))
+
+    def _plan(self, planner: Planner, name: str, report: Report) -> WholePlan:
+        """Plan the selected findings, with the true reason for each that another command would repair."""
+        frame, options, further = self._frame, self._frame.options, tuple[DeclinedStep, ...]()
+        if options.saved is not None:
+            report, further = limit_to_saved(report, read_saved(options.saved))
+        others = options.others(report)
+        choices = [
+            each
+            for each in report.findings
+            if each.id not in others and each.id not in options.findings and is_choice(each)
+            if not frame.dialogue.can_ask or each.severity <= Severity.INFO
+        ]
+        others |= {each.id for each in choices}
+        report = replace(report, findings=tuple(each for each in report.findings if each.id not in others))
+        causes = {each.id: each.cause for each in frame.report.findings if each.cause is not None}
+        roots = [each for each in report.roots if each.id not in causes]
+        plan = partial(planner.plan, name, restarting=roots, tried=self._tried)
+        whole = plan(report, self._permits)
+        repaired = whole.repaired
+        left = tuple(each for each in report.roots if each.id not in repaired)
+        if left and not self.has_changed:
+            widest = plan(replace(report, findings=left), frozenset(Permit))
+            lacking, possible = widest.permits - self._permits, widest.repaired
+            if Permit.SYSTEM_KEY not in lacking:
+                possible -= {each.finding for each in whole.plan.declined}
+            needs = f"the repair needs {join_names(Permit.options(lacking))}"
+            whole = declining(whole, (each for each in left if lacking and each.id in possible), needs)
+        for each in (it for it in left if it.id in causes and restarts_for(it)):
+            whole = declining(whole, (each,), f"its cause is {causes[each.id].partition('-')[0]}. Repair that first")
+        problems = (each for each in choices if each.severity > Severity.INFO and each.cause is None)
+        whole = declining(whole, problems, "the repair is your decision. To apply it, select the ID of the finding")
+        return replace(whole, plan=replace(whole.plan, declined=(*whole.plan.declined, *further)))
+
+    def _show(self, whole: WholePlan) -> None:
         frame = self._frame
-        options, cluster, access, tell = frame.options, frame.cluster, frame.access, frame.dialogue.tell
-        plan, commands_of = self._plan(report, access), _printer(cluster, frame.request)
-        shown = plan_text(plan, restarts=options.restart, render=commands_of)
-        if plan.steps or shown not in self._shown:
-            tell(shown)
+        restarts = frame.options.restart or any(each.command for each in whole.restarts)
+        shown = plan_text(
+            whole.plan,
+            render=_printer(frame.cluster, frame.request),
+            restarts=restarts,
+            before=access_text(whole.key.lines, whole.undecided) if whole.key else "",
+            after=restarts_text(whole.restarts) if restarts else "",
+        )
+        if whole.has_work or (shown not in self._shown and (whole.plan.declined or not self.has_changed)):
+            frame.dialogue.tell(shown)
         self._shown.add(shown)
-        if options.dry_run and options.restart:
-            tell(restarts_text(planned_restarts(frame.shells, plan.steps, (report, cluster))))
-        if options.dry_run or not (agreed := _confirmed(plan, frame.dialogue, options.confirmed)):
+
+    async def _apply(self, whole: WholePlan, access: RepairAccess) -> tuple[Outcome, ...]:
+        """Apply the steps that do not wait for the system account. Raises ``Outdated``."""
+        frame, cluster = self._frame, self._frame.cluster
+        plan = replace(whole.plan, steps=tuple(each for each in whole.plan.steps if each.id not in whole.waiting))
+        if not plan.steps:
             return ()
         edited = {dict(each.step.parameters).get("node") for each in plan.steps if each.step.access is None}
         nodes: list[NodeShell | Path] = [*access.directories.values(), *access.remote.values()] if edited else []
         async with frame.change("", nodes=nodes) as change, AsyncExitStack() as stack:
             for shell in (each for each in access.remote.values() if each.name in edited):
                 await stack.enter_async_context(shell.mounted())
-            outcomes = await executor_of(change, access, self._actions).carry_out(plan, agreed)
+            # a join takes its consent from the options
+            stack.callback(setattr, frame, "options", frame.options)
+            frame.options = replace(frame.options, **{each.name.lower(): True for each in whole.permits})
+            outcomes = await executor_of(change, access, self._actions).carry_out(plan)
         self.outcomes += outcomes
-        self.former_servers |= {name: server_id(cluster, name) for name in with_new_files(outcomes)}
-        if not options.restart:
-            tell(afterwards_text(outcomes, commands_of))
+        self.has_changed |= any(each.verdict not in _UNTOUCHED for each in outcomes)
+        self._former_servers |= {name: server_id(cluster, name) for name in with_new_files(applied(outcomes))}
+        if not self.restarts:
+            frame.dialogue.tell(afterwards_text(outcomes, _printer(cluster, frame.request)))
         return outcomes
-
-    def _plan(self, report: Report, access: RepairAccess) -> Plan:
-        options, further = self._frame.options, tuple[DeclinedStep, ...]()
-        if options.saved is not None:
-            report, further = limit_to_saved(report, read_saved(options.saved))
-        others, name = options.others(report), secrets.token_hex(3)
-        report = replace(report, findings=tuple(each for each in report.findings if each.id not in others))
-        plan = make_plan(name, report, self._frame.cluster, self._actions.values(), access, extra=options.parameters)
-        steps = tuple(each for each in plan.steps if (each.finding, each.step.action) not in self._tried)
-        return replace(plan, steps=steps, declined=(*plan.declined, *further))
-
-
-def _confirmed(plan: Plan, dialogue: Dialogue, names: Collection[str]) -> frozenset[str]:
-    """Ask once for the plan, and once more for each destructive step that is not among the confirmed ``names``."""
-    usual = {each.id for each in plan.steps if each.step.risk is not Risk.DESTRUCTIVE}
-    agreed = {*usual} if usual and dialogue.agrees() else set()
-    for each in (each for each in plan.steps if each.id not in usual):
-        if each.step.confirm in names or dialogue.agrees_to_loss(each.step.title, each.step.confirm):
-            agreed.add(each.id)
-        else:
-            dialogue.warn(f"{each.id} is destructive. To confirm it, use {confirmation(each.step.confirm)}")
-    return frozenset(agreed)
 
 
 def has_settled(report: Report, known: Collection[str], *, is_electing: bool) -> bool:

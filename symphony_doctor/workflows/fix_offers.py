@@ -1,29 +1,29 @@
-"""The command of `fix` for each finding that the doctor can repair with the access that it has."""
+"""The command of `fix` for each finding whose repair the planner accepts, with the options that the plan uses."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.engine.isolation import log_traceback
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
-from symphony_doctor.model.action import Refusal
+from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Remedy, Severity
+from symphony_doctor.model.finding import Remedy
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.plan import Permit
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.steps import Doctor, OkToStop
-from symphony_doctor.remedies.plan import lack_of_room, proposal, steps_of
+from symphony_doctor.remedies.plan import is_choice
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.fix_restarts import restarts_of
+from symphony_doctor.workflows.fix_planner import Planner, WholePlan, permits_of
 
 _ALIKE: Final = 3
 """From so many root findings of one check on, they share one command, as they share one place on the screen."""
@@ -36,36 +36,91 @@ _PLANNED_STREAMS: Final = 20_000
 
 
 def with_fix_commands(
-    report: Report, cluster: Cluster, request: Request, options: tuple[str, ...], services: Mapping[str, str]
+    report: Report,
+    cluster: Cluster,
+    request: Request,
+    options: tuple[str, ...],
+    services: Mapping[str, str],
+    *,
+    given: RepairOptions | None = None,
+    attempted: Collection[str] = (),
 ) -> Report:
     """Return the report with ``fix_arguments`` in each remedy of a root finding that `fix` would apply.
 
-    ``options`` reach the cluster, and ``services`` are the commands that control its nodes, by directory.
+    ``options`` reach the cluster, and ``services`` are the commands that control its nodes, by directory. After a
+    repair with the ``given`` options, an ``attempted`` finding gets a command only if that permits more.
     """
-    offers = _Offers(cluster, request, services)
-    options = (*_verified(cluster, request), *options)
-    built_in = {each.code for each in report.results if each.origin == BUILT_IN_ORIGIN}
-    roots, every = (Counter(each.code for each in found) for found in (report.roots, report.findings))
+    given = given or RepairOptions(credentials=request.repair_credentials)
+    planner = Planner(cluster, request, given, load_actions([BUILT_IN_ACTIONS]).actions, services)
+    options = (*_verified(cluster, request), *_repeated(given), *options)
     most = max(_ALIKE, min(_MOST_PLANNED, _PLANNED_STREAMS // max(1, len(cluster.streams))))
-    planned: Counter[str] = Counter()
-    latest: dict[tuple[str, str | None], tuple[str, ...]] = {}
+    offered: dict[str, ReportedFinding] = {}
+    for selection, findings in _selections(report, most):
+        sample = _sample(findings, most)
+        try:
+            whole = planner.plan("", replace(report, findings=sample), frozenset(Permit), restarting=sample)
+        except Exception as error:  # noqa: BLE001 - a fault in one plan must not cost the diagnosis
+            log_traceback(error)
+            continue
+        repaired = whole.repaired
+        if whole.permits <= permits_of(given):
+            repaired = repaired.difference(attempted)
+        flags = (*Permit.options(whole.permits), *_credentials(whole, request))
+        command = ("symphony-doctor", "fix", "--select", selection, *flags, *options)
+        actions = {each.finding: each.step.action for each in whole.plan.steps}
+        kinds = {_kind(each): actions.get(each.id) for each in sample if each.id in repaired}
+        reasons = {each.finding: each.reason for each in whole.plan.declined}
+        planned = {each.id for each in sample}
+        for found in findings:
+            if found.id in repaired or (found.id not in planned and kinds.get(_kind(found))):
+                offered[found.id] = _offering(found, actions.get(found.id, kinds[_kind(found)]), command)
+            elif found.id in reasons:
+                offered[found.id] = found.with_remedies(
+                    _refused(it, reasons[found.id]) for it in found.finding.remedies
+                )
+    return replace(report, findings=tuple(offered.get(each.id, each) for each in report.findings))
 
-    def offered(found: ReportedFinding) -> ReportedFinding:
-        if found.cause is not None or found.code not in built_in or not found.finding.remedies:
-            return found
-        remedy = proposal(found) or found.finding.remedies[0]
-        key = (found.code, remedy.action)
-        planned[found.code] += 1
-        if planned[found.code] > most:
-            command = latest.get(key, ()) if remedy.action else ()
-        elif (flags := offers.flags(remedy, found)) is None:
-            return found
-        else:
-            chosen = found.id if roots[found.code] < _ALIKE and every[found.code] > 1 else found.code
-            command = latest[key] = ("symphony-doctor", "fix", "--select", chosen, *flags, *options)
-        return found.with_remedies(_with(each, command) if each is remedy else each for each in found.finding.remedies)
 
-    return replace(report, findings=tuple(map(offered, report.findings)))
+def _selections(report: Report, most: int) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
+    """Yield each value of ``--select`` with its root findings. Findings that share a restart share a command."""
+    built_in = {each.code for each in report.results if each.origin == BUILT_IN_ORIGIN}
+    every = Counter(each.code for each in report.findings)
+    roots = by_key((each.code, each) for each in report.roots if each.code in built_in and each.finding.remedies)
+    groups: dict[str, Sequence[ReportedFinding]] = {}
+    for code, findings in roots.items():
+        usual = [each for each in findings if not is_choice(each)]
+        groups |= (
+            {code: usual} if len(usual) >= _ALIKE or every[code] == len(usual) == 1 else {it.id: [it] for it in usual}
+        )
+        yield from [(each.id, [each]) for each in findings if is_choice(each)][:most]
+    shared = {name: some for name, some in groups.items() if any(each.finding.remedies[0].alone for each in some)}
+    yield from (each for each in groups.items() if each[0] not in shared)
+    if shared:
+        yield ",".join(shared), [each for some in shared.values() for each in some]
+
+
+def _kind(found: ReportedFinding) -> tuple[str | None, ...]:
+    return found.code, *(each.action for each in found.finding.remedies)
+
+
+def _sample(findings: Sequence[ReportedFinding], most: int) -> tuple[ReportedFinding, ...]:
+    """Return some findings, first one of each kind and account, because these decide which access is needed."""
+    alike = by_key(((_kind(each), each.finding.subject.account), each) for each in findings).values()
+    return (*(some[0] for some in alike), *(each for some in alike for each in some[1:]))[:most]
+
+
+def _offering(found: ReportedFinding, action: str | None, command: tuple[str, ...]) -> ReportedFinding:
+    remedies = found.finding.remedies
+    chosen = next((each for each in remedies if (each.action or PROCEDURE) == action), remedies[0])
+    offer = replace(chosen, fix_arguments=command, commands=chosen.commands or (Command(command),))
+    return found.with_remedies(offer if each is chosen else each for each in remedies)
+
+
+def _refused(remedy: Remedy, reason: str) -> Remedy:
+    """Add the planner's reason to a remedy that has no way by hand."""
+    if remedy.commands or not (remedy.action or remedy.needs_system_account):
+        return remedy
+    return replace(remedy, title=f"{remedy.title}. The doctor cannot do this yet: {reason}")
 
 
 def _verified(cluster: Cluster, request: Request) -> Iterator[str]:
@@ -79,68 +134,15 @@ def _verified(cluster: Cluster, request: Request) -> Iterator[str]:
         yield from ("--rate", str(request.verification.rate))
 
 
-def _with(remedy: Remedy, command: tuple[str, ...]) -> Remedy:
-    match remedy.procedure:
-        case (Doctor(command="fix"),) if command:
-            # there is no way by hand
-            return replace(remedy, fix_arguments=command, commands=(Command(command),))
-        case _:
-            return replace(remedy, fix_arguments=command)
+def _repeated(given: RepairOptions) -> Iterator[str]:
+    """Yield the options of a repair that the next one needs too."""
+    yield from given.service_options
+    for name in given.lost:
+        yield from ("--lost", name)
 
 
-class _Offers:
-    """Plans remedies as `fix` would, to find the options that it needs."""
-
-    def __init__(self, cluster: Cluster, request: Request, services: Mapping[str, str]) -> None:
-        self._cluster, self._request = cluster, request
-        self._actions = load_actions([BUILT_IN_ACTIONS]).actions
-        repair_access = repair_access_of(
-            request, RepairOptions(credentials=request.repair_credentials, restart=True), cluster
-        )
-        # without a known service, `fix` would restart the Symphony of this machine for a copy of another node
-        self._controlled = {
-            node.name
-            for node in cluster.nodes
-            if node.name in repair_access.remote or services.get(node.directory or "")
-        }
-        shells = {name: each for name, each in repair_access.shells.items() if name in self._controlled}
-        self._repair_access = replace(repair_access, shells=shells)
-
-    def flags(self, remedy: Remedy, found: ReportedFinding) -> tuple[str, ...] | None:
-        """Return the options with which `fix` applies a remedy of a finding; ``None`` if it would not."""
-        try:
-            return self._flags(remedy, found)
-        except Exception as error:  # noqa: BLE001 - a fault in one plan must not cost the diagnosis
-            log_traceback(error)
-            return None
-
-    def _flags(self, remedy: Remedy, found: ReportedFinding) -> tuple[str, ...] | None:
-        gates = [each for each in remedy.procedure if isinstance(each, OkToStop)]
-        may_restart = not any(each.refusal or each.doubt for each in gates)
-        if proposal(found) is None:
-            nodes = restarts_of(remedy.procedure).keys()
-            is_possible = nodes and nodes <= self._controlled and may_restart and found.severity > Severity.INFO
-            return ("--restart",) if is_possible and not _needs_person(remedy) else None
-        for keys in ((), ("--temporary-keys",)) if remedy.refused_action is None else ():
-            repair_access = replace(self._repair_access, makes_keys=bool(keys))
-            steps = steps_of(remedy, self._cluster, self._actions, repair_access, {})
-            if isinstance(steps, Refusal):
-                continue
-            if not steps or lack_of_room(steps, self._cluster, self._actions):
-                return None
-            stopped = {name for step in steps for name in dict(step.parameters).get("nodes", "").split(",") if name}
-            restarted = {each.node for each in remedy.procedure if each.operation and each.node}
-            restarts = stopped or (restarted and restarted <= self._controlled and may_restart)
-            accounts = {step.access.account for step in steps if step.access is not None}
-            return (*(("--restart",) if restarts else ()), *keys, *self._credentials(accounts))
-        return None
-
-    def _credentials(self, accounts: set[str]) -> Iterator[str]:
-        for account, each in by_account(self._request.repair_credentials).items():
-            if account in accounts and each.creds_file is not None:
-                yield from ("--repair-creds", str(each.creds_file.absolute()))
-
-
-def _needs_person(remedy: Remedy) -> bool:
-    """Return whether a remedy has a start or a restart that `fix` leaves out, because a person must act first."""
-    return len(restarts_of(remedy.procedure)) < len({each.node for each in remedy.procedure if each.operation})
+def _credentials(whole: WholePlan, request: Request) -> Iterator[str]:
+    accounts = {each.step.access.account for each in whole.plan.steps if each.step.access is not None}
+    for account, each in by_account(request.repair_credentials).items():
+        if account in accounts and each.creds_file is not None:
+            yield from ("--repair-creds", str(each.creds_file.absolute()))

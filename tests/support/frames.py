@@ -42,3 +42,8 @@ class _Observer:
 def without(cluster, name):
     """Return a cluster in which a node is down."""
     return changed(cluster, name, running=Seen(replace(cluster.nodes[0].running.get(), up=False), ""))
+
+
+def obstacle(gate, name, operation):
+    """Return the first objection of a gate; empty if it has none."""
+    return next((each.sentence for each in gate.objections((name,), operation)), "")

@@ -50,10 +50,26 @@ def test_a_restart_and_a_start_are_offered_with_the_options_of_the_run() -> None
 
 def test_nothing_is_offered_that_fix_would_not_do() -> None:
     assert commands(offered(forbidding.another_node_is_down("node2"), restart("node2"))) == [""]
-    assert commands(offered(forbidding.with_single_copy("node2", "file"), restart("node2"))) == [""]
+    assert commands(offered(forbidding.with_single_copy("node2", "memory"), restart("node2"))) == [""]
     assert commands(offered(healthy(), restart("node2"), services={})) == [""]
     assert commands(offered(healthy(), restart("node2"), origin="/etc/checks")) == [""]
     assert commands(offered(healthy(), Remedy("Scale", (), action="stream.set-replicas"))) == [""]
+
+
+def test_a_restart_that_pauses_a_stream_is_offered_with_that_consent() -> None:
+    report = offered(forbidding.with_single_copy("node2", "file"), restart("node2"))
+    assert commands(report) == ["symphony-doctor fix --select XX001 --restart --allow-pause --ssh"]
+
+
+def test_findings_that_share_their_restarts_share_their_command() -> None:
+    report = offered(healthy(), restart("node1"), restart("node2"))
+    selection = ",".join(each.id for each in report.findings)
+    assert commands(report) == [f"symphony-doctor fix --select {selection} --restart --ssh"] * 2
+
+
+def test_a_refused_repair_without_a_way_by_hand_has_the_reason() -> None:
+    remedy = Remedy("Scale", (), action="stream.resubmit", parameters=(("account", "A"), ("stream", "S")))
+    assert "no server has stream S" in offered(healthy(), remedy).findings[0].finding.remedies[0].title
 
 
 def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:
@@ -67,7 +83,7 @@ def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:
 
 
 def test_a_plan_that_fails_costs_only_its_offer(monkeypatch) -> None:
-    monkeypatch.setattr("symphony_doctor.workflows.fix_offers.steps_of", lambda *_: 1 / 0)
+    monkeypatch.setattr("symphony_doctor.remedies.plan.steps_of", lambda *_: 1 / 0)
     report = offered(healthy(), Remedy("Scale", (), action="stream.set-replicas"), restart("node2"))
     assert sorted(map(bool, commands(report))) == [False, True]
 

@@ -20,7 +20,7 @@ from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER
-from symphony_doctor.workflows.fix_restarts import obstacle
+from tests.support.frames import obstacle
 
 from .held_streams import NODES, after, cache, holding, stream
 

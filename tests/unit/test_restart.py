@@ -11,16 +11,15 @@ from msgspec.structs import replace
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.model.action import Step
+from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.kubernetes import Pod, PodMount, is_persistent
-from symphony_doctor.model.plan import PlannedStep
+from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.quorum import absent_members
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.reports.plan import PlannedRestart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -29,9 +28,10 @@ from symphony_doctor.steps.earlier_commands import typed, with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.fix import diagnose_and_repair
-from symphony_doctor.workflows.fix_restarts import due, obstacle, planned_restarts, restart_nodes
+from symphony_doctor.workflows.fix_planner import Planner
+from symphony_doctor.workflows.fix_restarts import due, restart_nodes
 from symphony_doctor.workflows.frames import open_frame
-from tests.support.frames import NO_FINDINGS, MadeFrame
+from tests.support.frames import NO_FINDINGS, MadeFrame, obstacle, without
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), "node1", operation=Operation.RESTART)
@@ -99,22 +99,24 @@ def test_no_pod_is_deleted_with_its_data(kind: str) -> None:
 def test_a_rehearsal_lists_the_restarts_in_their_order_with_the_commands_and_the_obstacles() -> None:
     """Those of files that steps change are among them, and those of findings that steps repair are not."""
     step = Step("x", (), "t", "w", (), Risk.SAFE, afterwards=(RESTART,), waits=True)
-    steps = (PlannedStep("p-1", "edited", "RT001", "", step), PlannedStep("p-2", "XX001-0", "XX001", "", EDITING))
-    cluster = healthy(3)
-    shells = {
-        name: NodeShell(name, NodeDirectory(Path(name)), {}, service)
-        for name, service in (("node1", "systemctl {action} symphony"), ("node2", "own {action}"))
-    }
-    other = replace(RESTART, node="node3")
-    seen = (report((replace(RESTART, node="node2"),), (START,), (other,)), cluster)
-    assert planned_restarts(shells, steps, seen) == (
-        PlannedRestart("node2", "own start"),
-        PlannedRestart("node1", "systemctl restart symphony"),
-        PlannedRestart("node3", ""),
-    )
-    down = [replace(node, running=Seen(replace(node.running.get(), up=False), "")) for node in cluster.nodes[2:]]
-    weak = replace(cluster, nodes=(*cluster.nodes[:2], *down))
-    (restart,) = planned_restarts(shells, steps[:1], (report(), weak))
+    actions = {"x": Action("x", "", lambda given, _: (step if given else EDITING,), None, needs_quorum=False)}
+    found = report((replace(RESTART, node="node2"),), (START,), (replace(RESTART, node="node3"),), ())
+    repaired, *others, edited = found.findings
+    repaired = repaired.with_remedies((*repaired.finding.remedies, Remedy("Repair", (), action="x")))
+    edited = edited.with_remedies((Remedy("Edit", (), action="x", parameters=(("key", "a"),)),))
+
+    def restarts(cluster, *findings):
+        cluster = replace(cluster, nodes=tuple(replace(each, directory=f"/{each.name}") for each in cluster.nodes))
+        request = Request((NodeDirectory(Path("/node1")), NodeDirectory(Path("/node2"), service="own {action}")))
+        planner = Planner(cluster, request, RepairOptions(restart=True), actions, {})
+        return planner.plan("p", replace(found, findings=findings), frozenset(Permit), restarting=findings).restarts
+
+    assert [(each.node, each.command, each.obstacle) for each in restarts(healthy(), repaired, *others, edited)] == [
+        ("node2", "own start", ""),
+        ("node1", "systemctl restart symphony", ""),
+        ("node3", "", ""),
+    ]
+    (restart,) = restarts(without(healthy(), "node3"), edited)
     assert "Quorum" in restart.obstacle
 
 
@@ -126,6 +128,7 @@ def test_nothing_is_restarted_without_agreement(agreed: bool, tmp_path: Path) ->
     frame = MadeFrame(
         tmp_path, seen, lambda: (NO_FINDINGS, cluster) if ran.exists() else seen, shells=[shell], yes=agreed
     )
+    frame.options = replace(frame.options, restart=True)
     done = asyncio.run(restart_nodes(frame, ()))
     assert done == ({"node1"} if agreed else set())
     assert (ran.read_text().split() if ran.exists() else []) == (["stop", "start"] if agreed else [])
@@ -142,7 +145,7 @@ def test_an_election_is_waited_for(tmp_path: Path) -> None:
     ran, looks = tmp_path / "ran", iter([seen])
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
     frame = MadeFrame(tmp_path, seen, lambda: next(looks, (NO_FINDINGS, cluster)), shells=[shell])
-    asyncio.run(restart_nodes(frame, ()))
+    asyncio.run(restart_nodes(frame, (), confirmed=[PlannedRestart("node1", "restart")]))
     assert frame.said[-2:] == ["node1: restart ...", "node1: healthy"]
 
 
@@ -216,7 +219,7 @@ def test_a_healthy_cluster_is_diagnosed_once(monkeypatch: pytest.MonkeyPatch, tm
 
     monkeypatch.setattr("symphony_doctor.workflows.second_sample.cluster_of", cluster_of)
     options = RepairOptions(yes=True, restart=True, journal=tmp_path)
-    report, has_failed = asyncio.run(diagnose_and_repair(open_frame(Request(), options), ()))
-    assert report.roots == ()
-    assert not has_failed
+    done = asyncio.run(diagnose_and_repair(open_frame(Request(), options), ()))
+    assert done.report.roots == ()
+    assert not done.has_failed
     assert len(reports) == 1

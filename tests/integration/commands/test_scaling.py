@@ -301,9 +301,9 @@ def test_a_scaling_that_fills_the_account_is_rolled_back(
     options = RepairOptions(yes=True, journal=doctor.journal, credentials=(creds_file(lab.credentials_of("alice")),))
     frame, said = open_frame(request, options, installed_checks()), list[str]()
     frame.dialogue = replace(frame.dialogue, out=said.append)
-    report, has_failed = asyncio.run(diagnose_and_repair(frame, frame.checks))
+    done = asyncio.run(diagnose_and_repair(frame, frame.checks))
     assert "rolled back: Scale stream DATA" in "".join(said)
     assert "the storage limit of the account is reached" in "".join(said)
-    assert (has_failed, report.is_healthy, doctor.phases()[-1]) == (True, False, "undone")
+    assert (done.has_failed, done.report.is_healthy, doctor.phases()[-1]) == (True, False, "undone")
     assert stream_config(lab, "alice", "DATA")["num_replicas"] == 1
     asyncio.run(write())

@@ -91,7 +91,7 @@ async def fix(servers, folder):
     assert plan.steps, plan
     async with frame.change() as change:
         executor = Executor(change, {set_replicas.name: set_replicas}, frame.access)
-        (outcome,) = await executor.carry_out(plan, frozenset(each.id for each in plan.steps))
+        (outcome,) = await executor.carry_out(plan)
     return outcome
 
 

@@ -1,4 +1,4 @@
-"""Walking a plan: fixed, not fixed, made worse, refused; and nothing that was not agreed to."""
+"""Walking a plan: fixed, not fixed, made worse, refused."""
 
 from __future__ import annotations
 
@@ -49,7 +49,6 @@ def walk(
     apply: Callable[[Step, ActionIO], Awaitable[str]],
     *,
     waits: bool = False,
-    agreed: bool = True,
     risk: Risk = Risk.SAFE,
 ) -> tuple[Outcome, ...]:
     """Carry out the plan of the first look, with the others in turn and the last one for ever."""
@@ -64,11 +63,10 @@ def walk(
     left = reports[1:] or reports[:]
 
     frame = MadeFrame(folder, look=lambda: (left.pop(0) if len(left) > 1 else left[0], CLUSTER))
-    chosen = frozenset(each.id for each in plan.steps) if agreed else frozenset[str]()
 
     async def carry_out():
         async with frame.change() as change:
-            return await Executor(change, {"x.repair": action}, repair_access, settle=0.1).carry_out(plan, chosen)
+            return await Executor(change, {"x.repair": action}, repair_access, settle=0.1).carry_out(plan)
 
     return asyncio.run(carry_out())
 
@@ -148,13 +146,6 @@ def test_a_repair_that_waits_for_a_restart_has_worked(tmp_path: Path) -> None:
 
     outcomes = walk(tmp_path, [report(*map(found, "abcd"))], does_for_some, waits=True, risk=Risk.DISRUPTIVE)
     assert verdicts(outcomes) == [Verdict.WRITTEN, Verdict.FAILED, Verdict.FAILED, Verdict.WRITTEN]
-
-
-def test_nothing_is_done_that_was_not_agreed_to(tmp_path: Path) -> None:
-    async def never(_step: Step, _action_io: ActionIO) -> str:
-        raise AssertionError
-
-    assert verdicts(walk(tmp_path, [report(found("a"))], never, agreed=False)) == [Verdict.LEFT_OUT]
 
 
 @pytest.mark.parametrize("error", [RepairRefused, RepairFailed, RepairUncertain])

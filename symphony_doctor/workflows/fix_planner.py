@@ -1,0 +1,227 @@
+"""The whole plan of a repair: its steps, its restarts, and the access that they need.
+
+`fix` applies such a plan, and a report derives its offered commands from one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import cached_property
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.repair_access import repair_access_of, shells_of
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.system_access import KeyPlan, lacks_system_account, plan_key
+from symphony_doctor.engine.gating import COMING_BACK
+from symphony_doctor.model.action import Action, Refusal
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.keys import has_system_key, system_account
+from symphony_doctor.model.plan import DeclinedStep, Permit, Plan, PlannedRestart, PlannedStep
+from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.remedies.plan import first_remedy, make_plan, proposals
+from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.sources.nats.credentials import Credentials
+from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.fix_restarts import restarts_for, with_new_files
+
+_ACCESS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
+
+
+class WholePlan(Struct, frozen=True):
+    """Steps with their restarts and their access. ``permits`` are those that the plan uses.
+
+    The ``waiting`` steps and the ``undecided`` findings are planned again once the system account has its ``key``.
+    """
+
+    plan: Plan
+    restarts: tuple[PlannedRestart, ...] = ()
+    key: KeyPlan | None = None
+    waiting: frozenset[str] = frozenset()
+    undecided: tuple[ReportedFinding, ...] = ()
+    permits: frozenset[Permit] = frozenset()
+
+    @property
+    def has_work(self) -> bool:
+        """Tell whether there is anything to try. The gate can still agree to a restart that has an obstacle now."""
+        return bool(self.plan.steps or self.key or any(each.command for each in self.restarts))
+
+    @property
+    def needs_key(self) -> bool:
+        """Tell whether a part of the plan needs a system account that is not there yet."""
+        return bool(self.waiting or self.undecided or any(Permit.SYSTEM_KEY in it.permits for it in self.restarts))
+
+    @property
+    def repaired(self) -> frozenset[str]:
+        """Return the IDs of the findings that the plan deals with."""
+        restarted = (name for each in self.restarts if each.is_possible for name in each.findings)
+        return frozenset((*(each.finding for each in self.plan.steps), *(it.id for it in self.undecided), *restarted))
+
+
+def permits_of(options: RepairOptions) -> frozenset[Permit]:
+    """Return what the options permit."""
+    return frozenset(each for each in Permit if getattr(options, each.name.lower()))
+
+
+class Planner:
+    """Plans on one snapshot. ``services`` are the known commands that control the nodes, by directory."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        request: Request,
+        options: RepairOptions,
+        actions: Mapping[str, Action],
+        services: Mapping[str, str],
+    ) -> None:
+        self.cluster, self._options, self._actions = cluster, options, actions
+        self._gate, self._system = Gate(cluster, is_preview=True), system_account(cluster) or ""
+        self._access = repair_access_of(request, replace(options, restart=True), cluster)
+        # the default service would restart the Symphony of this machine for a copy of another node
+        is_asked = options.restart or options.system_key or "" in options.services
+        known = {*options.services, *self._access.remote}
+        known |= {node.name for node in cluster.nodes if is_asked or services.get(node.directory or "")}
+        self._shells = {name: each for name, each in shells_of(request, options, cluster).items() if name in known}
+
+    @cached_property
+    def _lacks_system(self) -> bool:
+        return lacks_system_account(self.cluster, self._access)
+
+    def access(self, permits: Collection[Permit]) -> RepairAccess:
+        """Return the means that steps have now, with some permits."""
+        names = self._shells if Permit.RESTART in permits else {}
+        shells = {name: each for name, each in self._access.shells.items() if name in names}
+        return replace(self._access, shells=shells, makes_keys=Permit.TEMPORARY_KEYS in permits)
+
+    def plan(
+        self,
+        name: str,
+        report: Report,
+        permits: frozenset[Permit],
+        *,
+        restarting: Iterable[ReportedFinding],
+        tried: Collection[tuple[str, str]] = (),
+    ) -> WholePlan:
+        """Plan the steps for a report's findings, and the restarts for those that are ``restarting``.
+
+        ``tried`` are the findings with the actions or the nodes that must not be repeated.
+        """
+        roots = tuple(restarting)
+        if Permit.SYSTEM_KEY not in permits or not self._can_get_system:
+            return self._plan(name, report, permits - {Permit.SYSTEM_KEY}, roots, tried)
+        whole = self._plan(name, report, permits, roots, tried)
+        if not whole.needs_key:
+            return whole
+        if isinstance(key := self._key(whole), KeyPlan):
+            return replace(whole, key=key, permits=whole.permits | {Permit.SYSTEM_KEY})
+        less = self._plan(name, report, permits - {Permit.SYSTEM_KEY}, roots, tried)
+        left = whole.repaired - less.repaired
+        return declining(less, (each for each in report.roots if each.id in left), key.reason)
+
+    @cached_property
+    def _can_get_system(self) -> bool:
+        return self._lacks_system and self._access.uses_seeds and has_system_key(self.cluster, or_operator=True)
+
+    def _key(self, whole: WholePlan) -> KeyPlan | Refusal:
+        """Plan the key for the first node that starts anyway."""
+        stopped = (name for each in whole.plan.steps if each.id not in whole.waiting for name in each.step.stops)
+        restarted = (each.node for each in whole.restarts if each.is_possible and not each.is_later)
+        # the restart of such a node can be the very step that the system account must judge first
+        faulty = {name for each in whole.undecided for name in each.finding.nodes}
+        shells = {name: each for name, each in self._shells.items() if name not in faulty} or self._shells
+        return plan_key(self.cluster, self._access, shells, [it for it in (*stopped, *restarted) if it in shells])
+
+    def _plan(
+        self,
+        name: str,
+        report: Report,
+        permits: frozenset[Permit],
+        roots: Iterable[ReportedFinding],
+        tried: Collection[tuple[str, str]],
+    ) -> WholePlan:
+        """Plan as if the system account were there, if the permits include its key."""
+        access, gets_key = self.access(permits), Permit.SYSTEM_KEY in permits
+        if gets_key:
+            access = replace(access, given={**access.given, self._system: Credentials()})
+        undecided = tuple(
+            each for each in report.roots if gets_key and (first := first_remedy(each)) and first.needs_system_account
+        )
+        skipped = {each.id for each in undecided}
+        report = replace(report, findings=tuple(it for it in report.findings if skipped.isdisjoint((it.id, it.cause))))
+        plan = make_plan(name, report, self.cluster, self._actions.values(), access, extra=self._options.parameters)
+        plan = replace(plan, steps=tuple(it for it in plan.steps if (it.finding, it.step.action) not in tried))
+        logins = {each.id: each.step.access.account for each in plan.steps if each.step.access is not None}
+        keyless = {account for account in set(logins.values()) if not access.has_key(account, self.cluster)}
+        waiting = frozenset(step for step, it in logins.items() if gets_key and (it in keyless or it == self._system))
+        roots = [each for each in roots if each.id not in skipped]
+        restarts = (
+            tuple(self._restarts(plan.steps, waiting, roots, permits, tried)) if Permit.RESTART in permits else ()
+        )
+        used = {permit for each in restarts if each.is_possible for permit in each.permits}
+        used |= {Permit.TEMPORARY_KEYS} if keyless or any(it.finding.subject.account for it in undecided) else set()
+        used |= {Permit.RESTART} if undecided or any(each.step.stops for each in plan.steps) else set()
+        # a join logs in to all accounts
+        used |= _ACCESS if any(each.step.action == "cluster.join" for each in plan.steps) else set()
+        return WholePlan(plan, restarts, None, waiting, undecided, permits & used)
+
+    def _restarts(
+        self,
+        steps: tuple[PlannedStep, ...],
+        waiting: Collection[str],
+        roots: Iterable[ReportedFinding],
+        permits: frozenset[Permit],
+        tried: Collection[tuple[str, str]],
+    ) -> Iterator[PlannedRestart]:
+        """Yield the starts and restarts that follow some steps, in the order of ``restart_nodes``."""
+        edited = with_new_files(each for each in steps if each.id not in waiting)
+        actions = {each.finding: each.step.action for each in steps if not each.step.stops}
+        repaired = {each.finding for each in steps if not each.step.waits}
+        operations, later = dict.fromkeys(edited, Operation.RESTART), with_new_files(steps)
+        findings: dict[str, list[str]] = {}
+        for found in roots:
+            for name, operation in restarts_for(found, tried).items() if found.id not in repaired else ():
+                operations[name] = Operation.START if operations.get(name) is Operation.START else operation
+                findings.setdefault(name, []).append(found.id)
+            # such an action only prepares the restart, which the next diagnosis demands
+            remedies = (each for each in proposals(found) if each.action == actions.get(found.id, ""))
+            later |= {
+                it.node for each in remedies for it in each.procedure if it.operation is Operation.RESTART if it.node
+            }
+        is_first = not any(each.step.stops for each in steps)
+        for name in sorted({*operations, *later}, key=lambda it: (operations.get(it) is not Operation.START, it)):
+            waived = {*COMING_BACK, Ground.NEXT_START} if name in edited else set()
+            # the gate decides again right before each stop, when the earlier nodes are back
+            waived |= set() if is_first else {Ground.QUORUM, Ground.REPLICAS}
+            restart = self.restart(name, operations.get(name, Operation.RESTART), permits, waived)
+            is_first &= not restart.is_possible
+            yield replace(restart, findings=tuple(findings.get(name, ())), is_later=name not in operations)
+
+    def restart(
+        self, name: str, operation: Operation, permits: Collection[Permit], waived: Collection[Ground] = ()
+    ) -> PlannedRestart:
+        """Return the start or the restart of a node, with its costs, and with the permits that the gate demands."""
+        used, costs, obstacles = {Permit.RESTART}, [], []
+        gets_key = Permit.SYSTEM_KEY in permits and operation is Operation.RESTART and self._can_get_system
+        for each in self._gate.objections((name,), operation):
+            if gets_key and each.ground is Ground.UNKNOWN:
+                used.add(Permit.SYSTEM_KEY)
+            elif Permit.ALLOW_PAUSE in permits and Consent(pauses=True).covers(each, self._gate.stopping((name,))):
+                used.add(Permit.ALLOW_PAUSE)
+                costs.append(replace(each, advice="").sentence)
+            elif each.ground not in waived:
+                obstacles.append(each.sentence)
+        command = "; ".join(self._shells[name].control_commands(operation)) if name in self._shells else ""
+        if obstacles or not command:
+            return PlannedRestart(name, command, next(iter(obstacles), ""))
+        return PlannedRestart(name, command, costs=tuple(costs), permits=frozenset(used))
+
+
+def declining(whole: WholePlan, findings: Iterable[ReportedFinding], reason: str) -> WholePlan:
+    """Return a plan that gives one reason why some findings are not repaired."""
+    declined = {each.id: DeclinedStep(each.id, each.code, each.finding.title, "", reason) for each in findings}
+    others = (each for each in whole.plan.declined if each.finding not in declined)
+    return replace(whole, plan=replace(whole.plan, declined=(*others, *declined.values())))

@@ -1,0 +1,72 @@
+"""One confirmation covers a plan and its later rounds, and nothing that the person has not seen."""
+
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+from symphony_doctor.changes.system_access import KeyPlan
+
+from symphony_doctor.model.action import Step
+from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.plan import Plan, PlannedRestart, PlannedStep
+from symphony_doctor.workflows.fix_agreement import Agreement
+from symphony_doctor.workflows.fix_planner import WholePlan
+
+KEY = KeyPlan("node1", is_extra=True, lines=())
+RESTART = PlannedRestart("node2", "restart")
+
+
+class Person:
+    def __init__(self, *, answer=True):
+        self.answer, self.questions, self.warnings = answer, 0, []
+        self.warn = self.warnings.append
+
+    def agrees(self):
+        self.questions += 1
+        return self.answer
+
+    def agrees_to_loss(self, *_):
+        return False
+
+
+def plan(title="Scale", risk=Risk.SAFE, name="p", **more):
+    step = Step("x", (), title, "", (), risk, confirm="S")
+    return WholePlan(Plan(name, (PlannedStep(f"{name}-1", "finding", "XX001", "", step),), ()), **more)
+
+
+def test_no_leaves_nothing_to_do():
+    whole = plan(restarts=(RESTART,), key=KEY, waiting=frozenset({"p-1"}))
+    assert not Agreement(Person(answer=False), ()).confirm(whole).has_work
+
+
+@pytest.mark.parametrize(
+    ("later", "questions"),
+    [
+        (plan(name="q", restarts=(RESTART,)), 1),
+        (plan("Another step"), 2),
+        (plan(risk=Risk.DISRUPTIVE), 2),
+        (plan(restarts=(replace(RESTART, node="node3"),)), 2),
+        (plan(restarts=(replace(RESTART, costs=("1 stream would be unavailable",)),)), 2),
+    ],
+)
+def test_a_later_plan_is_confirmed_again_only_if_it_has_something_new(later, questions):
+    agreement = Agreement(person := Person(), ())
+    first = plan(restarts=(RESTART,), key=KEY, waiting=frozenset({"p-1"}))
+    assert (agreement.confirm(first), agreement.confirm(later), person.questions) == (first, later, questions)
+
+
+def test_the_repair_of_an_undecided_finding_is_covered_unless_it_loses_data():
+    agreement = Agreement(person := Person(), ())
+    found = SimpleNamespace(id="finding", finding=SimpleNamespace(nodes=("node2",)))
+    assert agreement.confirm(WholePlan(Plan("p", (), ()), key=KEY, undecided=(found,))).key == KEY
+    assert agreement.confirm(plan(restarts=(RESTART,))).has_work
+    assert not agreement.confirm(plan(risk=Risk.DESTRUCTIVE)).has_work
+    assert person.questions == 1
+
+
+@pytest.mark.parametrize(("names", "key"), [((), None), (("S",), KEY)])
+def test_no_key_is_added_for_a_destructive_step_without_its_confirmation(names, key):
+    whole = Agreement(person := Person(), names).confirm(
+        plan(risk=Risk.DESTRUCTIVE, key=KEY, waiting=frozenset({"p-1"}))
+    )
+    assert (whole.key, whole.has_work, bool(person.warnings)) == (key, bool(names), not names)
