@@ -63,6 +63,11 @@ class Step(Struct, frozen=True):
         """Return the nodes that the step itself stops and starts: its parameter ``nodes``."""
         return tuple(filter(None, dict(self.parameters).get("nodes", "").split(",")))
 
+    @property
+    def is_provisional(self) -> bool:
+        """Tell whether the step was planned without the state of its stream, and must be planned again with it."""
+        return "provisional" in dict(self.parameters)
+
     def __getitem__(self, name: str) -> str:
         """Return a parameter by its name. Raises ``KeyError`` if it is missing."""
         return dict(self.parameters)[name]

@@ -103,6 +103,7 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
         for verdict in preflight(room, needed)
         if not verdict.fits
         for step in by_stream[verdict.change.stream.account, verdict.change.stream.name]
+        if not (step.is_provisional and verdict.is_unknown)
     }
 
 

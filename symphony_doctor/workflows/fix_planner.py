@@ -85,6 +85,7 @@ class Planner:
         is_asked = options.restart or options.system_key or "" in options.services
         known = {*options.services, *self._access.remote}
         known |= {node.name for node in cluster.nodes if is_asked or services.get(node.directory or "")}
+        known -= {*options.lost}
         self._shells = {name: each for name, each in shells_of(request, options, cluster).items() if name in known}
 
     @cached_property
@@ -157,6 +158,7 @@ class Planner:
         logins = {each.id: each.step.access.account for each in plan.steps if each.step.access is not None}
         keyless = {account for account in set(logins.values()) if not access.has_key(account, self.cluster)}
         waiting = frozenset(step for step, it in logins.items() if gets_key and (it in keyless or it == self._system))
+        waiting |= {each.id for each in plan.steps if gets_key and each.step.is_provisional}
         roots = [each for each in roots if each.id not in skipped]
         restarts = (
             tuple(self._restarts(plan.steps, waiting, roots, permits, tried)) if Permit.RESTART in permits else ()

@@ -348,7 +348,7 @@ def test_files_that_nobody_gave_are_asked_for() -> None:
     refused = steps_of(remedy, with_other_issuer(healthy()), ACTIONS.actions, RepairAccess(GIVEN, {}), {})
 
     assert isinstance(refused, Refusal)
-    assert "are not on this machine. Run the doctor there, or use --node" in refused.reason
+    assert "are not on this machine. Use --ssh or --node" in refused.reason
 
 
 COPY = (
