@@ -149,6 +149,8 @@ class Timeline(Struct, frozen=True):
     until: float
     lanes: tuple[Lane, ...] = ()
     episodes: tuple[Episode, ...] = ()
+    absent: tuple[str, ...] = ()
+    """the nodes that were down or cut off at its end, and are not known to have returned"""
 
     def gaps(self, lane: Lane) -> tuple[tuple[float, float], ...]:
         """Return the parts of the period that the logs of a node do not cover."""

@@ -125,7 +125,7 @@ _BY_WEIGHT: Final = (Scope.ALL, Scope.NODE, Scope.STREAMS)
 
 
 def summary_words(timeline: Timeline) -> str:
-    """Count outages and unplanned ends of nodes. Without logs, that is no proof that there were none."""
+    """Count outages and unplanned ends of nodes. Empty if the logs have none, but a node is still absent."""
     if all((timeline.since, timeline.until) in timeline.gaps(lane) for lane in timeline.lanes):
         return "No log covers this period"
     outages = sum(bool(each.outages) for each in timeline.episodes)
@@ -133,4 +133,9 @@ def summary_words(timeline: Timeline) -> str:
     counts = [plural(count, word) for count, word in ((outages, "outage"), (ends, "unplanned stop")) if count]
     is_whole = not any(timeline.gaps(lane) for lane in timeline.lanes)
     none = "No outage and no unplanned stop" + ("" if is_whole else " in the logs that were read")
-    return ", ".join(counts) or none
+    return ", ".join(counts) or ("" if timeline.absent else none)
+
+
+def absent_words(timeline: Timeline) -> str:
+    """Name the nodes that have not returned; empty if all have."""
+    return f"Still absent: {listing(timeline.absent)}" if timeline.absent else ""

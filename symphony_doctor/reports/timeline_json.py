@@ -21,6 +21,7 @@ def timeline_document(timeline: Timeline, name: str) -> dict[str, Any]:
         "nodes": [
             {
                 "name": lane.node,
+                "is_absent": lane.node in timeline.absent,
                 "no_log": [_period(*gap) for gap in timeline.gaps(lane)],
                 "reason": lane.why,
                 "corrected_seconds": round(lane.shift, 1),

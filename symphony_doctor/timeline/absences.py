@@ -192,7 +192,8 @@ def unlogged_periods(histories: Sequence[NodeHistory], witnesses: Witnesses) -> 
         # a witness that has stopped cannot tell when the node came back
         known_until = ends[witness][min(bisect_right(ends[witness], entry.at - _AT_ONCE), len(ends[witness]) - 1)]
         until = known_until if reopened is None else min(reopened, known_until)
-        if until - entry.at > _AT_ONCE / 10:
+        is_last_word = reopened is None and known_until not in ends[witness][:-1]
+        if until - entry.at > _AT_ONCE / 10 or is_last_word:
             back_at[node] = until
             yield Absence(Event(entry.at, EventKind.LEFT, node), until, is_open=until != reopened)
 

@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import EntryKind
-from symphony_doctor.model.timeline import DOWN, Absence, Episode, Event, EventKind, Outage, Scope, Timeline
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.timeline import DOWN, Absence, Episode, Event, EventKind, Lane, Outage, Scope, Timeline
 from symphony_doctor.timeline.absences import Witnesses, down_periods, stalled_periods, unlogged_periods
 from symphony_doctor.timeline.log_clocks import NodeHistory, clock_offset, histories_of
 from symphony_doctor.timeline.outages import SHORTEST, has_witnesses, outages_of, without_majority
@@ -47,11 +48,25 @@ def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[
     stalled = (one for each in histories for one in stalled_periods(each, down, too_few, witnesses))
     absences = sorted((*down, *stalled), key=attrgetter("at"))
     outages = outages_of(histories, absences, witnesses)
-    drafts = _drafts(list(_named(absences, histories)), outages)
+    absences = list(_named(absences, histories))
+    drafts = _drafts(absences, outages)
     events = sorted((*_events(histories, witnesses), *repairs), key=attrgetter("at"))
     episodes = _with_rolling_restarts(sorted(_episodes(drafts, events), key=attrgetter("at")))
     within = (each for each in episodes if each.until >= since and each.at <= until)
-    return Timeline(since, until, tuple(each.lane for each in histories), tuple(within))
+    lanes = tuple(each.lane for each in histories)
+    return Timeline(since, until, lanes, tuple(within), tuple(_still_absent(cluster, lanes, absences, until)))
+
+
+def _still_absent(cluster: Cluster, lanes: Sequence[Lane], absences: Sequence[Absence], until: float) -> Iterator[str]:
+    """Yield the nodes whose absence lasts to the end of a log, or that are down now although no log says since when."""
+    ends = {each.covered[1] for each in lanes if each.covered}
+    lasting = (each for each in absences if each.is_open and each.is_whole and each.at <= until and each.until in ends)
+    logged = {each.node for each in lasting if each.cause.kind is not EventKind.NO_QUORUM}
+    for node in cluster.nodes:
+        # a log does not show the return of a peer at another address
+        is_back = len({each.remote_name for each in items_of(node.routes)}) >= max(1, cluster.size - 1)
+        if (node.name in logged and not is_back) or (node.is_down and until >= cluster.observed_at):
+            yield node.name
 
 
 def _with_container(absence: Absence, history: NodeHistory) -> Absence:

@@ -232,3 +232,23 @@ def test_without_any_log_the_result_is_unknown(tmp_path: Path) -> None:
 def test_a_wrong_period_is_refused(tmp_path: Path, period: tuple[str, ...], words: str) -> None:
     done = call("timeline", *nodes(tmp_path), *period)
     assert (done.returncode, words in done.stderr) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("entries", "absent"),
+    [
+        ([(847, closed("node2"))], ["node2"]),
+        ([(847, closed("node2")), (900, ELECTED)], ["node2"]),
+        ([(847, closed("node2")), (900, opened("node2"))], []),
+        ([(847, STOP, closed("node2"))], ["node1"]),
+        ([(847, closed("node2")), (860, STOP), (870, *START, opened("node2"))], []),
+        ([(8000, closed("node2")), (8100, ELECTED)], []),
+    ],
+)
+def test_one_log_tells_who_has_not_returned(tmp_path: Path, entries: list[tuple], absent: list[str]) -> None:
+    options = nodes(tmp_path)
+    (tmp_path / "node1" / "nats.log").write_text(lines((-7200, *START), *entries))
+    for name in NODES[1:]:
+        (tmp_path / name / "nats.log").unlink()
+    assert ("No outage" in call("timeline", *options, *PERIOD).stdout) == (not absent)
+    assert [each["name"] for each in document(options)["nodes"] if each["is_absent"]] == absent

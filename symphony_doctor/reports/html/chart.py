@@ -8,7 +8,14 @@ from msgspec import Struct
 
 from symphony_doctor.model.timeline import Timeline
 from symphony_doctor.reports._words import clock
-from symphony_doctor.reports.episode_words import episode_words, event_lines, gap_lines, length_words, summary_words
+from symphony_doctor.reports.episode_words import (
+    absent_words,
+    episode_words,
+    event_lines,
+    gap_lines,
+    length_words,
+    summary_words,
+)
 from symphony_doctor.reports.timeline_bars import Stretch, bars_of
 
 _NARROWEST: Final = 0.006
@@ -53,7 +60,7 @@ def chart_of(timeline: Timeline) -> Chart:
     step = (timeline.until - timeline.since) / _TICKS
     episodes = timeline.episodes[-_MOST_EPISODES:]
     return Chart(
-        summary=summary_words(timeline),
+        summary=". ".join(filter(None, (summary_words(timeline), absent_words(timeline)))),
         lanes=tuple((bar.name, tuple(map(_block, bar.stretches))) for bar in bars_of(timeline)),
         ticks=tuple(clock(timeline.since + step * at)[11:16] for at in range(_TICKS + 1)),
         items=tuple(

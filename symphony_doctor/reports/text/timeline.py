@@ -12,6 +12,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.timeline import DAY, Episode, Timeline
 from symphony_doctor.reports._words import clock
 from symphony_doctor.reports.episode_words import (
+    absent_words,
     cause_words,
     episode_words,
     event_lines,
@@ -53,12 +54,13 @@ def timeline_screen(timeline: Timeline, name: str, *, width: int, color: bool, v
     page.blank()
     for line in gap_lines(timeline):
         page.wrap([(f"{line}.", "")], hanging=2)
-    if (worst := worst_incident(timeline.episodes)) is None:
-        is_whole = not any(map(timeline.gaps, timeline.lanes))
-        page.wrap([(f"{summary_words(timeline)}.", "bold green" if is_whole else "bold")])
-    else:
+    if (worst := worst_incident(timeline.episodes)) is not None:
         page.wrap([(f"{summary_words(timeline)}. The worst began on {clock(worst.at)[:10]}:", "bold")])
         page.wrap([(f"{time_of_day(worst.at)}  {_unbroken(headline_of(worst))}", "bold red")], hanging=_TIME)
+    elif words := summary_words(timeline):
+        page.wrap([(f"{words}.", "bold" if any(map(timeline.gaps, timeline.lanes)) else "bold green")])
+    if timeline.absent:
+        page.wrap([(f"{absent_words(timeline)}.", "bold red")])
     return page.text(color=color).replace(_NO_BREAK, " ")
 
 

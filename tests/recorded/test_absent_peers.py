@@ -1,0 +1,28 @@
+"""`timeline` names the nodes that have not returned, also from the log of one node."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.support.program import call
+from tests.support.recordings import recording
+
+
+@pytest.mark.parametrize("view", ["meta-log-any-node", "symphony-seed-any-node", "system-account-ssh"])
+@pytest.mark.parametrize("fault", ["dead-node", "dead-host", "hung-node", "quorum-lost"])
+def test_the_last_line_names_a_dead_peer(fault: str, view: str) -> None:
+    recorded = recording(f"hosts/{fault}")
+    command = ("timeline", "--bundle", recorded.bundle(view))
+    text, nodes = call(*command).stdout, json.loads(call(*command, "--json").stdout)["nodes"]
+    assert "No outage" not in text
+    assert f"Still absent: {', '.join(recorded.made.nodes)}" in text.splitlines()[-1]
+    assert tuple(each["name"] for each in nodes if each["is_absent"]) == recorded.made.nodes
+
+
+@pytest.mark.parametrize("view", ["meta-log-any-node", "symphony-seed-any-node", "system-account-ssh"])
+@pytest.mark.parametrize("name", ["healthy/hosts", "hosts/missing-route", "hosts/jetstream-limits"])
+def test_a_node_that_is_back_is_not_absent(name: str, view: str) -> None:
+    done = call("timeline", "--bundle", recording(name).bundle(view), "--json")
+    assert [each["is_absent"] for each in json.loads(done.stdout)["nodes"]] == [False] * 3
