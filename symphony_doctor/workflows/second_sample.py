@@ -17,6 +17,7 @@ from symphony_doctor.engine.run import Outcome
 from symphony_doctor.model import timing
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, with_earlier
+from symphony_doctor.model.keys import newest_token, system_account
 from symphony_doctor.polling import now
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -77,6 +78,9 @@ class Sampler(Struct, frozen=True):
         suspected = {each.code for each in found}
         repeating = [each for each in self.checks if each.code in suspected]
         needs = {kind for each in (*comparing, *repeating) for kind in each.needs}
+        # only the JWT in the resolver's directory lists the key that the doctor has added to the system account
+        system = newest_token(system_account(cluster) or "", cluster)
+        needs |= {Kind.ACCOUNT_FILES} if system is not None and system.key_salt else set()
         if await self._pause(taken_at):
             return replace(first, is_interrupted=True)
         seen, stopped = await until_stopped(partial(self._again, seen, needs), request, stoppable=self.stoppable)
