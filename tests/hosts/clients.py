@@ -17,13 +17,13 @@ BUCKET = buckets.EXTENSION_BUCKETS[0]
 
 
 @contextlib.contextmanager
-def writing(lab: HostLab) -> Iterator[list[int]]:
-    """Let a client write through node2 until the block ends; give the keys that were acknowledged."""
+def writing(lab: HostLab, node: str = "node2") -> Iterator[list[int]]:
+    """Let a client write through a node until the block ends; give the keys that were acknowledged."""
     acknowledged: list[int] = []
     stop = threading.Event()
 
     async def write() -> None:
-        async with lab.client("alice", "node2") as client:
+        async with lab.client("alice", node) as client:
             for number in count():
                 if stop.is_set():
                     return
