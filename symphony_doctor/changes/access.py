@@ -35,7 +35,7 @@ LIFETIME = 180
 """Seconds for which a temporary user is valid."""
 
 _CONFIG_LIMIT = 4 * 1024 * 1024
-_OR_KEYS = ", or --temporary-keys"
+_OR_KEYS = "--temporary-keys, or "
 
 
 class RepairAccess(Struct, frozen=True):
@@ -139,14 +139,14 @@ async def log_in(
 def missing_credentials(account: str, cluster: Cluster) -> str:
     """Return the error message that names the credentials needed for an account."""
     if account == system_account(cluster) and has_seed(trusted_signers(cluster), cluster):
-        return "no access to the system account. Run `symphony-doctor credentials` once, or use --creds FILE"
+        return "no access to the system account. Run `symphony-doctor credentials` once"
     if account == system_account(cluster):
         return "no access to the system account. Use --creds FILE"
     found = cluster.account(account)
     shown = f"{found.name} ({account})" if found is not None and found.name else account
     return (
         f"no credentials for account {shown}, and no symphony.config of the nodes contains a key of it. "
-        f"Use --repair-creds FILE{_OR_KEYS if has_seed(trusted_signers(cluster), cluster) else ''}"
+        f"Use {_OR_KEYS if has_seed(trusted_signers(cluster), cluster) else ''}--repair-creds FILE"
     )
 
 

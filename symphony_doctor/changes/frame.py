@@ -86,6 +86,8 @@ class Frame:
     """
 
     report: Report
+    is_confirmed = False
+    """the confirmation of the access covers the plan that follows it; a plan with a new cost resets this"""
 
     def __init__(
         self,
@@ -182,7 +184,7 @@ class Frame:
         those that are up; all others are locked if they can be. A change that is not exclusive locks only the journal.
         Raises ``Declined``, ``LockedError`` or ``Outdated``.
         """
-        if question and not self.dialogue.agrees(question):
+        if question and not self.is_confirmed and not self.dialogue.agrees(question):
             raise Declined("Nothing was changed")
         planned, shells = self.cluster, self.shells
         reachable = [node for node in planned.nodes if is_exclusive and node.name in shells]

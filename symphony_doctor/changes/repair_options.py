@@ -34,6 +34,8 @@ class RepairOptions(Struct, frozen=True):
     system_key: bool = False
     """the system account may get a signing key, with one restart of a node"""
     allow_pause: bool = False
+    typed: tuple[str, ...] = ()
+    """the arguments of this call, which a refusal repeats with more options"""
 
     @property
     def parameters(self) -> dict[str, str]:

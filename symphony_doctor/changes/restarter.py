@@ -24,7 +24,7 @@ from symphony_doctor.model.log import FatalLine
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.safety.blind_restart import is_blind
+from symphony_doctor.safety.blind_restart import is_blind, is_cut_off
 from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id, still_runs
 from symphony_doctor.steps.containers import pod_of
@@ -190,7 +190,7 @@ class Restarter:
         renewed.update(leads)
         self.tell(f"{name}: {plural(len(leads), 'replica')} stalled; change the leaders ...")
         if (await move_leaders(self._frame.keys, self.cluster, leads.values())).without_access:
-            self.tell(f"{name}: no credentials for that. Use --repair-creds FILE or --temporary-keys")
+            self.tell(f"{name}: no credentials for that. Use --temporary-keys or --repair-creds FILE")
 
     async def recover(
         self, name: str, before: Diagnosis, *, is_up_enough: bool = False, former: str = "", is_repair: bool = False
@@ -320,9 +320,11 @@ class _Recovery:
 
 
 def in_order(cluster: Cluster, names: Iterable[str], begun: Collection[str] = ()) -> list[str]:
-    """Sort nodes for their restarts: those that are down or have ``begun`` first, the meta leader last."""
+    """Sort nodes for their restarts: those that are down, have ``begun`` or are cut off first, the meta leader last."""
     leader = meta_leader(cluster)
-    return sorted(names, key=lambda name: (not _node(cluster, name).is_down, name not in begun, name == leader))
+    down = {each.name for each in cluster.nodes if each.is_down}
+    cut_off = {each.name for each in cluster.nodes if is_cut_off(cluster, each)}
+    return sorted(names, key=lambda name: (name not in down, name not in begun, name not in cut_off, name == leader))
 
 
 def operation_for(node: Node, command: str = "") -> Operation:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from msgspec import Struct
@@ -23,7 +23,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
-from symphony_doctor.model.keys import newest_token, system_account
+from symphony_doctor.model.keys import newest_token, system_account, trusted_signers
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.polling import poll
@@ -32,7 +32,7 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.recovery import server_id
 
 _STARTS_WITHIN: Final = 15.0
-"""Seconds for which a node is awaited right after its start. A slower one spreads the key later."""
+"""Seconds for which a node is awaited right after its start. They begin again while it loads streams."""
 
 _KEY: Final = "Add a signing key to the system account, with the operator's seed. It stays until `fix undo`."
 
@@ -49,6 +49,8 @@ class KeyPlan(Struct, frozen=True):
     node: str
     is_extra: bool
     lines: tuple[str, ...]
+    spreads: bool = True
+    """false if the other nodes get the JWT in another way, as in a join"""
 
 
 PUSH_ONLY: Final = KeyPlan("", is_extra=True, lines=(_KEY, "Some servers have it already, so no node restarts for it."))
@@ -94,7 +96,8 @@ def plan_key(
 
     def cost(node: Node) -> tuple[bool, int, bool]:
         stop = gate.stopping((node.name,))
-        return not node.is_down, len(stop.unavailable) + len(stop.stopped_consumers), node.name in access.remote
+        is_idle = node.is_down or is_cut_off(cluster, node)
+        return not is_idle, len(stop.unavailable) + len(stop.stopped_consumers), node.name in access.remote
 
     reasons = []
     for node in sorted(nodes.values(), key=cost):
@@ -102,9 +105,17 @@ def plan_key(
             return KeyPlan(node.name, is_extra=True, lines=(_KEY, *_costs(gate, node, shells[node.name])))
         reasons.append(why)
     step = "`symphony-doctor run` shows what to repair first"
-    if others := [each.name for each in cluster.nodes if each.directory is None and not is_cut_off(cluster, each)]:
-        step = f"Use --ssh, so that the doctor can also reach {join_names(others)}"
-    return Refusal(". ".join(("access to the system account needs one restart of a node", *reasons[:2], step)))
+    if others := unread_takers(cluster, access):
+        step = f"With --ssh or --node, the doctor could use {join_names(others)}"
+    away = [f"{each.name} is cut off" for each in cluster.nodes if each.name not in nodes and is_cut_off(cluster, each)]
+    return Refusal(". ".join(("access to the system account needs one restart of a node", *reasons[:2], *away, step)))
+
+
+def unread_takers(cluster: Cluster, access: RepairAccess) -> list[str]:
+    """Return the nodes that could probably take the key, if their files were reached."""
+    gate, has_seed = Gate(cluster, is_preview=True), access.holders(trusted_signers(cluster), cluster)
+    unread = (each for each in cluster.nodes if each.directory is None and has_seed)
+    return [each.name for each in unread if each.is_down or not restart_obstacle(gate, each, Operation.RESTART)]
 
 
 def _flaw(cluster: Cluster, node: Node, shell: NodeShell) -> str:
@@ -139,8 +150,9 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
     frame, addition = change.frame, _Addition(change.frame, plan)
     try:
         await addition.begin()
-        if plan.is_extra and plan.node in frame.key_starts:
-            await _restart(change, plan.node)
+        if plan.is_extra:
+            if plan.node in frame.key_starts:
+                await _restart(change, plan.node)
             await addition.finish()
         yield
         await addition.finish()
@@ -181,18 +193,25 @@ class _Addition:
             if await self._key.accepting():
                 self._begin_step()
                 self._is_due = True
-                await self.finish()
-            elif self._plan.node:
+                with suppress(RepairFailed):
+                    if await self._spread(0.0):
+                        await self._frame.diagnose()
+                        return
+            if self._plan.node:
                 self._frame.key_starts[self._plan.node] = self._around_start
-            else:
+            elif not self._is_due:
                 raise Outdated("no server accepts the key")
 
     async def finish(self) -> None:
         """Spread the key to the nodes that have started since it was written, and diagnose with it."""
         if self._is_due:
             async with self._reporting():
-                if not await self._spread(0.0):
-                    raise RepairFailed(f"{self._key.node.name} has not started with it")
+                try:
+                    if not await self._spread(0.0):
+                        raise RepairRefused(f"{self._key.node.name} has not started with it")
+                except RepairFailed as error:
+                    await self._take_back(str(error))
+                    raise
             self._is_due = False
             await self._frame.diagnose()
 
@@ -205,8 +224,16 @@ class _Addition:
             self._is_due = True
         yield
         if self._is_due:
-            async with self._reporting():
+            with suppress(RepairRefused, RepairFailed):  # ``finish`` tries again, and reports
                 await self._spread(_STARTS_WITHIN)
+
+    async def _take_back(self, why: str) -> None:
+        """Remove a key that only one server accepts: a diagnosis with it would see that server alone."""
+        key = replace(self._key, cluster=await self._frame.observe())
+        if self._record is not None and len(await key.accepting()) == 1:
+            await key.remove(self._record.entry(journals.FAILED), self._frame.journal)
+            self._record = None
+            raise RepairFailed(f"{key.node.name} could not pass it on, so it was removed again ({why})")
 
     async def _find(self) -> None:
         frame = self._frame
@@ -224,17 +251,20 @@ class _Addition:
 
     async def _spread(self, seconds: float) -> bool:
         """Push the key as soon as a server accepts it. Return false if none does in time."""
-        without_login = self._frame.at(replace(self._frame.request, uses_seeds=False, read_logs=False))
-        async for _ in poll(seconds, 0.5):
+        without_login = self._frame.at(replace(self._frame.request, uses_seeds=False))
+        async for attempt in poll(seconds, 0.5):
             key = replace(self._key, cluster=await without_login.observe())
             if self._record is not None and (through := await key.accepting()):
-                words = f"{plural(await key.push(through), 'server')} accepted the key"
-                self._is_due = len(key.endpoints) < self._key.cluster.size
+                count = await key.push(through) if self._plan.spreads else len(through)
+                words = f"{plural(count, 'server')} accepted the key"
+                self._is_due = self._plan.spreads and len(key.endpoints) < self._key.cluster.size
                 self._record.write(journals.DONE, words)
                 self._frame.dialogue.tell(
                     f"{words}. To remove it: symphony-doctor fix undo {self._record.template.step}"
                 )
                 return True
+            if any(each.loading for each in key.cluster.nodes):
+                attempt.extend(seconds)
         return False
 
     @asynccontextmanager

@@ -81,7 +81,7 @@ class TemporaryKeys(Struct, frozen=True):
             for account, public in left:
                 self.tell(
                     f"account {account} still has the temporary signing key {public} of an interrupted "
-                    "repair. To remove it, use --creds with system-account credentials and --node"
+                    "repair. To remove it, run this as root on a node, with access to the system account"
                 )
             return
         async with self.clients(cluster) as clients:

@@ -211,7 +211,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         from symphony_doctor.cli import completion as _bash_words
 
         _bash_words.register()
-    invocation = Invocation()
+    invocation = Invocation(tuple(given))
     try:
         result = cli.main(given, standalone_mode=False, obj=invocation)
         status = result if isinstance(result, int) else 0

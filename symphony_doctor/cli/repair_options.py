@@ -14,6 +14,7 @@ from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.login import exposure_warnings
 from symphony_doctor.cli.options import Option, OptionSet
 from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.console.invocation import Invocation
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.sources.nats.credentials import creds_file
 
@@ -81,6 +82,7 @@ def _read(
     credentials = tuple(creds_file(path, "--repair-creds") for path in repair_creds)
     for line in exposure_warnings(credentials):
         click.echo(line, err=True)
+    fields["typed"] = click.get_current_context().ensure_object(Invocation).arguments
     return RepairOptions(
         confirmed=frozenset(yes_destructive), credentials=credentials, services=by_name(services), **fields
     )

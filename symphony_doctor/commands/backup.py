@@ -12,7 +12,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.inventory import load_inventory
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import JSON
-from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, DRY_RUN, YES, change_options
+from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, DRY_RUN, SERVICE, SYSTEM_KEY, YES, change_options
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import DEBUG_PODS, RUNNING_CLUSTER
 from symphony_doctor.cli.user_path import UserPath
@@ -59,7 +59,13 @@ command.add_command(backup_restore.restore_node)
 @backup_restore.PASSPHRASE_FILE.but(help="Encrypt the identity with this passphrase.")
 @click.option("--keep", metavar="N", type=click.IntRange(1), help="Afterwards remove all backups but the newest N.")
 @click.option("--exclude", multiple=True, metavar="ACCOUNT[/STREAM]", help="Leave this out (repeatable).")
-@change_options(DRY_RUN, YES.but(help="Do not ask before --temporary-keys and --keep."), *ACCOUNT_ACCESS)
+@change_options(
+    DRY_RUN,
+    YES.but(help="Do not ask before --temporary-keys, --system-key and --keep."),
+    *ACCOUNT_ACCESS,
+    SYSTEM_KEY,
+    SERVICE,
+)
 @RUNNING_CLUSTER.plus(DEBUG_PODS)
 @JSON
 def save(

@@ -11,7 +11,15 @@ import click
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import JSON, Option
-from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, DRY_RUN, YES, YES_DESTRUCTIVE, change_options
+from symphony_doctor.cli.repair_options import (
+    ACCOUNT_ACCESS,
+    DRY_RUN,
+    SERVICE,
+    SYSTEM_KEY,
+    YES,
+    YES_DESTRUCTIVE,
+    change_options,
+)
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import RUNNING_CLUSTER, SUDO
 from symphony_doctor.cli.user_path import UserPath
@@ -33,6 +41,8 @@ PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPa
     YES,
     YES_DESTRUCTIVE.but(help="Save and replace the existing stream NAME.", shell_complete=None),
     *ACCOUNT_ACCESS,
+    SYSTEM_KEY,
+    SERVICE,
 )
 @RUNNING_CLUSTER
 @JSON

@@ -36,7 +36,7 @@ def command(
     """Write credentials of the system account to a file, for monitoring and for the nats command line.
 
     The user is signed by a seed in symphony.config, and cannot change anything without --repair. If the file has only
-    the operator's seed, the system account gets a signing key first. That needs one restart of this node; the doctor
+    the operator's seed, the system account gets a signing key first. That needs one restart of a node; the doctor
     shows the plan and asks. From then on, all commands have system access on every node. `fix undo` removes the key.
 
     \b

@@ -18,6 +18,7 @@ from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
     DRY_RUN,
     SERVICE,
+    SYSTEM_KEY,
     YES,
     YES_DESTRUCTIVE,
     by_name,
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     YES,
     YES_DESTRUCTIVE.but(help="Confirm the loss that the plan names for stream NAME.", shell_complete=None),
     *ACCOUNT_ACCESS,
+    SYSTEM_KEY,
     SERVICE,
 )
 @ACCESS
@@ -83,9 +85,11 @@ def command(
         ssh://node3/opt/symphony
       symphony-doctor join node1 node2 node3 --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.join.configuration import read_nodes
+    from symphony_doctor.model.action import RepairRefused
     from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.join import JoinRequest, Mode, join
-    from symphony_doctor.workflows.join_survey import survey
+    from symphony_doctor.workflows.join_survey import has_unfinished_key, survey, system_user_of
 
     if undo and (options.dry_run or config_only):
         raise UsageError("--undo cannot be used with --dry-run or --config-only")
@@ -104,8 +108,12 @@ def command(
     fitting = [each for each in login.credentials if each.account == start.account]
     # a user of the environment comes after one from a seed, because it may only be allowed to read
     found = [*fitting, *given] if given or isinstance(start.user, str) else [start.user]
-    if not found and mode is Mode.JOIN:
-        raise UsageError(f"join needs the system account to read and compare all streams, but has {start.user}")
+    if mode is Mode.JOIN and (not found or (found == [start.user] and has_unfinished_key(frame))):
+        run_interruptible(read_nodes(start.shells, hosts))  # no restart for nodes that cannot be read
+        try:
+            found = [run_interruptible(system_user_of(start.shells[0], frame))]
+        except RepairRefused as error:
+            raise UsageError(f"cannot read and compare all streams: {error}") from None
     # without --creds, --config-only and a dry run of nodes that are down need no server
     if found and (given or mode in {Mode.JOIN, Mode.UNDO} or (mode is Mode.DRY_RUN and start.is_up)):
         frame.request = replace(access, credentials=found[0], tls=start.tls)

@@ -38,9 +38,12 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
       symphony-doctor ok-to-stop node2 && ssh node2 sudo systemctl restart symphony
       symphony-doctor ok-to-stop node2 --creds system.creds --server nats://node1:4222
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.model.command import shell_line
     from symphony_doctor.model.copies import Copies
     from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+    from symphony_doctor.safety.blind_restart import is_blind
     from symphony_doctor.safety.stopping import stopping
+    from symphony_doctor.workflows.next_command import credentials_command
 
     request = request_of(target)
     known = new_secrets()
@@ -57,6 +60,9 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
         if is_json
         else "\n".join(stopping_lines(found, len(cluster.nodes)))
     )
+    if not is_json and found.is_safe and found.unknown and is_blind(cluster):
+        making = credentials_command(cluster, request)
+        text += f"\nTo see all streams, run `{shell_line(*making)}` once." if making else "\nUse --creds FILE."
     write_clean(f"{text}\n", known)
     if not found.is_safe:
         return NO

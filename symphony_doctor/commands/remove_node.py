@@ -13,6 +13,7 @@ from symphony_doctor.cli.repair_options import (
     ALLOW_PAUSE,
     DRY_RUN,
     SERVICE,
+    SYSTEM_KEY,
     YES,
     YES_DESTRUCTIVE,
     change_options,
@@ -32,6 +33,7 @@ from symphony_doctor.errors import UsageError
     YES,
     YES_DESTRUCTIVE.but(help="Confirm the loss of data that the removal of the node NAME causes."),
     *ACCOUNT_ACCESS,
+    SYSTEM_KEY,
     SERVICE,
 )
 @ALLOW_PAUSE

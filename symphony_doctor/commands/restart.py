@@ -13,6 +13,7 @@ from symphony_doctor.cli.repair_options import (
     ALLOW_PAUSE,
     DRY_RUN,
     SERVICE,
+    SYSTEM_KEY,
     YES,
     YES_DESTRUCTIVE,
     change_options,
@@ -41,6 +42,7 @@ from symphony_doctor.errors import UsageError
     YES,
     YES_DESTRUCTIVE.but(help="Confirm the loss of the data that is only in the memory of node NAME."),
     *ACCOUNT_ACCESS,
+    SYSTEM_KEY,
     SERVICE,
 )
 @JSON.but(help="Machine-readable result; progress goes to standard error.")

@@ -11,9 +11,10 @@ if TYPE_CHECKING:
 
 
 class Invocation:
-    """Whether tracebacks are shown (``--debug``), and the registries of the secrets that were read."""
+    """The typed arguments, whether tracebacks are shown (``--debug``), and the registries of secrets."""
 
-    def __init__(self) -> None:
+    def __init__(self, arguments: tuple[str, ...] = ()) -> None:
+        self.arguments = arguments
         self.debug = False
         self.registries: list[Secrets] = []
 

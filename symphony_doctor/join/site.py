@@ -400,7 +400,9 @@ class Site:
                 elif skipped is not None:
                     skipped(part)
                 else:
-                    raise JoinFailed(f"no credentials for account {account}. Use --repair-creds FILE")
+                    raise JoinFailed(
+                        f"no credentials for account {account}. Use --temporary-keys or --repair-creds FILE"
+                    )
 
         await for_each(one, grouped, _AT_ONCE)
 

@@ -220,7 +220,7 @@ class Join:
         if stored:
             raise JoinFailed(
                 "cannot verify that the cluster knows the streams: no credentials for any of their accounts. "
-                "Use --repair-creds FILE or --temporary-keys"
+                "Use --temporary-keys or --repair-creds FILE"
             )
 
     async def _open(self) -> None:

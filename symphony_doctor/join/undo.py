@@ -113,7 +113,7 @@ async def _concentrate(site: Site, system: JetStream) -> None:
     name, count = site.primary.name, len(site.nodes)
     every = await site.streams(system)
     for account, why in (await site.blocked_accounts(system, every)).items():
-        raise JoinFailed(f"no credentials for account {account}: {why}. Use --repair-creds FILE or --temporary-keys")
+        raise JoinFailed(f"no credentials for account {account}: {why}. Use --temporary-keys or --repair-creds FILE")
     streams = with_own_data(every)
     away = [each for each in streams if name not in each.copies]
     for (_, stream), reason in without_room(await site.room(), away, count).items():

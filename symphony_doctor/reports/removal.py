@@ -141,16 +141,17 @@ def restore_advice(removal: Removal, backups: str) -> Iterator[str]:
         yield f"Restore {one_line(first_few(names, _NAMED))} from your backup:\n{command}"
 
 
-def _advice_lines(advice: str) -> Iterator[str]:
+def _advice_lines(advice: str, first: str = "  - ") -> Iterator[str]:
     sentence, _, command = advice.partition("\n")
-    yield _wrapped(sentence, "  - ")
+    yield _wrapped(sentence, first)
     if command:
         yield f"    {one_line(command)}"
 
 
 def result_text(result: Result) -> str:
     """Return the last lines of a call. The verdict is the last one."""
-    lines = [*([""] if result.problems and result.removal else []), *map(_wrapped, result.problems)]
+    lines = [""] if result.problems and result.removal else []
+    lines += (line for each in result.problems for line in _advice_lines(each, ""))
     if result.advice:
         lines += ["", "Left for you:", *(line for each in result.advice for line in _advice_lines(each)), ""]
     compared = f" {plural(result.compared, 'stream')} compared: no difference." if result.compared else ""

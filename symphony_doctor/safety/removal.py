@@ -23,6 +23,7 @@ from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.ledger import Record
+from symphony_doctor.safety.node_store import meta_store
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 from symphony_doctor.safety.preflight import Change, Room, Shortage, StreamUse, preflight
@@ -193,6 +194,16 @@ def plan_removal(
         lost=lost,
         doubts=doubts,
     )
+
+
+def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
+    """Return what prevents a removal and shows without the system account, so that no node restarts in vain."""
+    node, stores = find_node(cluster, name), map(meta_store, cluster.nodes)
+    peers = {peer for each in stores if isinstance(each, Seen) for peer in each.value.peers}
+    if not is_known(cluster, name) and peers.isdisjoint((name, peer_id(name))):
+        return Refusal(f"No node {name} was found. The nodes: {join_names(each.name for each in cluster.nodes)}")
+    others = tuple(each for each in cluster.nodes if each is not node)
+    return _remainder_obstacle(name, others, frozenset(), shrinks=True)
 
 
 def _remainder_obstacle(name: str, others: tuple[Node, ...], peers: frozenset[str], *, shrinks: bool) -> Refusal | None:

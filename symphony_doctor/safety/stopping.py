@@ -153,7 +153,6 @@ def _doubts(
     cluster: Cluster, running: list[Node], streams: _Streams, risks: Iterable[Loss | OnlyCopy | PossibleLoss]
 ) -> Iterator[tuple[str, str]]:
     """Yield each reason why the prediction could be wrong, with the node concerned if there is one."""
-    # without the system account, these reasons already contain the advice
     explained = dict(_unknown(cluster, streams.nodes))
     yield from explained.items()
     for each in (*risks, *streams.possible_losses):
@@ -230,13 +229,8 @@ def _unknown(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, st
             for each in cluster.streams
         )
         if unseen:
-            yield (
-                "",
-                (
-                    f"whether the replicas of {unseen} of {len(cluster.streams)} streams are in sync. Use --creds with "
-                    "credentials of their owners, or run `symphony-doctor credentials` once"
-                ),
-            )
+            what = f"whether the replicas of {unseen} of {len(cluster.streams)} streams are in sync"
+            yield "", f"{what}. Only the system account and their owners can see that"
         return
     for node in cluster.nodes:
         if not node.is_down and isinstance(node.jetstream, Missing):

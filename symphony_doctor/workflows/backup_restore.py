@@ -49,9 +49,17 @@ from symphony_doctor.model.command import confirmation, shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import has_seed, trusted_signers
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.words import plural
 from symphony_doctor.polling import poll
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.sources.backups import Backup, whole_backups
+from symphony_doctor.workflows.access_step import (
+    get_system_account,
+    keys_lines,
+    needing_keys,
+    offer,
+    propose_keys,
+)
 
 
 def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
@@ -74,7 +82,10 @@ async def restore(backup: Backup, selection: Selection, frame: Frame) -> int:
     if not any(node.is_up for node in cluster.nodes):
         raise InputError("no node is up. Start Symphony. On new hosts, run `symphony-doctor backup restore-node` first")
     require_same_installation(backup.manifest, cluster)
+    propose_keys(frame)
     try:
+        then = f"Then restore up to {plural(len(streams), 'stream')} and their accounts from {backup.folder}."
+        await get_system_account(frame, then, [each.account for each in streams])
         has_waited = await _wait_until_formed(frame)
         if await frame.remove_left_keys() or has_waited:
             await frame.observe()
@@ -141,6 +152,8 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
         selection = replace(selection, confirmed=selection.confirmed | words)
         plan = make_plan(situation, selection)
         dialogue.show(plan_lines(backup, plan))
+    dialogue.show(keys_lines(frame, (each.saved.account for each in plan.streams if each.action.changes)))
+    frame.is_confirmed &= plan.is_complete and not any(each.action is Action.REPLACE for each in plan.accounts)
     if not plan.changes:
         # the streams can be those of a restore that still runs
         async with nullcontext() if is_dry else frame.locks.held((), frame.shells.values()):
@@ -161,6 +174,9 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
             dialogue.show(result_lines(plan, result))
         except (Declined, Outdated) as error:
             dialogue.tell(f"{error}.")
+    refused = (each.saved.account for each in plan.streams if each.action is Action.REFUSE)
+    if not frame.options.temporary_keys and needing_keys(frame, refused):
+        dialogue.tell(offer(frame, ["--temporary-keys"]))
     content = document(backup, plan, result)
     if dialogue.is_json:
         write_json(content, dialogue.known)

@@ -24,9 +24,10 @@ from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_li
 from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accounts, usable_space
 from symphony_doctor.backup.stream_copy import make_directory, write_file
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.access import RepairAccess, missing_credentials
+from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.frame import Declined, Frame
+from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.output import is_screen
 from symphony_doctor.errors import DoctorError, UsageError
@@ -41,6 +42,12 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
+from symphony_doctor.workflows.access_step import (
+    get_system_account,
+    needing_keys,
+    offer,
+    propose_keys,
+)
 
 ACTION: Final = "backup.save"
 
@@ -91,9 +98,8 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
         if directory.exists() and not directory.is_dir():
             raise UsageError(f"{directory} is not a directory")
         started_at = datetime.now(UTC)
-        cluster, access = await frame.observe(), frame.access
-        _require_cluster(cluster, access)
-        _require_outside(directory, cluster, access)
+        await _get_access(wanted, frame)
+        _require_cluster(frame.cluster)
         if not is_dry:
             make_directory(directory)
         # the plan reads the earlier backups
@@ -114,16 +120,25 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
     except RepairRefused as error:
         raise UnreachableError(f"cannot back up the cluster: {error}") from None
     frame.dialogue.tell("\n".join(saved_lines(backup, removed, dropped)))
+    if not frame.options.temporary_keys and needing_keys(frame, (each.account for each in prepared.plan.missing)):
+        frame.dialogue.tell(offer(frame, ["--temporary-keys"]))
     return {**summary(backup), "removed": [str(each) for each in removed], "dropped_streams": dropped}
 
 
-def _require_cluster(cluster: Cluster, access: RepairAccess) -> None:
-    """Raise ``RepairRefused`` unless the servers can list all accounts and their streams."""
-    system = system_account(cluster)
+async def _get_access(wanted: SaveRequest, frame: Frame) -> None:
+    propose_keys(frame)
+    cluster, access = await frame.observe(), frame.access
     if not any(each.is_up for each in cluster.nodes):
         raise RepairRefused("no node is running. A backup needs a running cluster")
-    if system is None or not access.has_key(system, cluster):
-        raise RepairRefused(missing_credentials(system, cluster) if system else "use --creds with the system account")
+    _require_outside(wanted.directory, cluster, access)
+    if lacks_system_account(cluster, access):
+        locked = [each.account for each in plan_save(cluster, access, {}, wanted.exclude).missing]
+        removal = f", and remove all backups but the newest {wanted.keep}" if wanted.keep else ""
+        await get_system_account(frame, f"Then back up all streams to {wanted.directory}{removal}.", locked)
+
+
+def _require_cluster(cluster: Cluster) -> None:
+    """Raise ``RepairRefused`` unless the servers can list all accounts and their streams."""
     views = [each.jetstream.value for each in cluster.nodes if isinstance(each.jetstream, Seen)]
     if not any(each.enabled for each in views):
         raise RepairRefused("no server reports its streams. Run `symphony-doctor run` for the reason")

@@ -13,6 +13,7 @@ from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.action import Access, Refusal, RepairRefused
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
+from symphony_doctor.workflows.access_step import with_ssh
 
 
 class NoCredentials(DoctorError):  # noqa: N818 - named by what it is
@@ -59,7 +60,7 @@ async def _add_key(frame: Frame, account: str) -> str | None:
     found = await system_key.find(frame.access, frame.cluster, frame.request.seconds)
     plan = PUSH_ONLY if await found.accepting() else plan_key(frame.cluster, frame.access, frame.shells)
     if isinstance(plan, Refusal):
-        raise RepairRefused(plan.reason)
+        raise RepairRefused(with_ssh(frame, plan))
     lines = (line for each in plan.lines for line in wrapped(each, "  "))
     frame.dialogue.show(("symphony.config has no seed of the system account. Plan, once for the cluster:", *lines))
     if frame.options.dry_run:

@@ -20,7 +20,7 @@ from symphony_doctor.join.configuration import plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled
 from symphony_doctor.join.plan import on_disk, plan_join
 from symphony_doctor.join.record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile
-from symphony_doctor.join.site import JoinFailed, Site, request_for, require_tested
+from symphony_doctor.join.site import JoinFailed, Site, request_for, require_tested, with_own_data
 from symphony_doctor.join.steps import Join
 from symphony_doctor.join.text import file_lines, loss_lines, plan_lines, wrapped
 from symphony_doctor.join.undo import (
@@ -35,11 +35,19 @@ from symphony_doctor.join.undo import (
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.gate import OUTAGE
+from symphony_doctor.workflows.access_step import (
+    keys_lines,
+    needing_keys,
+    offer,
+    propose_keys,
+)
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.join_checks import check_plan, check_stops
+from symphony_doctor.workflows.join_survey import system_user_of
 
 _HEALTHY_WITHIN = 60.0
 _SHOWN = 20
@@ -86,7 +94,9 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
     outer, (primary, *others) = change.frame, shells
     # the identities differ, and the cluster gets that of the first node
     alone = replace(outer.cluster, nodes=tuple(each for each in outer.cluster.nodes if each.name == primary.name))
-    system = outer.request.credentials or await system_user(outer.access, alone)
+    system = outer.request.credentials
+    if system is None and not outer.options.system_key:
+        system = await system_user(outer.access, alone)
     frame = outer.at(replace(outer.request, credentials=system, tls=outer.access.tls))
     frame.options = replace(outer.options, credentials=tuple(outer.access.given.values()))
     frame.dialogue, frame.checks = replace(outer.dialogue, yes=True, out=outer.dialogue.err), ()
@@ -95,7 +105,10 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
         if not any(each.is_up for each in alone.nodes):
             # alone it has no quorum, and deletes nothing
             await change.stop(others, OUTAGE)
-            await change.start(primary)
+            if system is not None or outer.access.has_key(system_account(alone) or "", alone):
+                await change.start(primary)
+        if system is None:
+            frame.request = replace(frame.request, credentials=await system_user_of(primary, frame))
         status = await join(JoinRequest(named, {}), frame)
     except Declined:
         status = 1
@@ -120,8 +133,11 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
     record.replaced, record.inherits = request.replaced, plan.inherits
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
     record.keys = last.keys if last is not None else {}
+    propose_keys(frame)
+    frame.is_confirmed &= not (plan.held or plan.limited)
     site = Site(plan.nodes, record, file, frame)
-    site.tell("\n".join(plan_lines(plan, mark)))
+    keys = keys_lines(frame, (each.account for each in with_own_data(plan.streams)))
+    site.tell("\n".join((*plan_lines(plan, mark), *keys)))
     stops = plan.state is not None and request.mode is not Mode.CONFIG_ONLY and not plan.is_complete
     await check_plan(plan, frame, stops=stops)
 
@@ -165,7 +181,7 @@ async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, fr
         raise UsageError("an undo of the last join is not complete. Run it again with --undo")
     if request.mode is not Mode.JOIN:
         raise UsageError(f"a join of these nodes is not complete ({record.phase}). Run it again to continue it")
-    site = await _recorded_site(request, record, file, frame)
+    given, site = frame.options, await _recorded_site(request, record, file, frame)
     site.confirmed = frame.options.confirmed
     site.tell(f"Continuing the join at: {record.phase}")
 
@@ -181,11 +197,14 @@ async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, fr
             # files can have changed since the plan, and the nodes may still run
             await check_stops(site.nodes, frame, grows=record.grows)
 
-    async with site.change("", verify), site.all_directories():
+    async with site.change("Continue?" if frame.options is not given else "", verify), site.all_directories():
         return await _carry_out(site)
 
 
 async def _recorded_site(request: JoinRequest, record: JoinRecord, file: RecordFile, frame: Frame) -> Site:
+    if frame.dialogue.can_ask and not frame.options.temporary_keys:
+        propose_keys(frame)
+        frame.dialogue.tell("Accounts without credentials get a temporary signing key, which is removed again.")
     files = await read_nodes(request.shells, request.addresses)
     if record.inherits:
         return Site(plan_nodes(files, inherited=record.replaced), record, file, frame)
@@ -229,10 +248,10 @@ async def _is_blocked(site: Site) -> bool:
         return False
     account, why = next(iter(blocked.items()))
     _say(
-        site,
-        f"No credentials for {len(blocked)} accounts with streams: {first_few(blocked, 3)}. For {account}, {why}. "
-        f"Use --repair-creds FILE for each{'' if site.frame.options.temporary_keys else ', or --temporary-keys'}.",
+        site, f"No credentials for {len(blocked)} accounts with streams: {first_few(blocked, 3)}. For {account}, {why}."
     )
+    helps = not site.frame.options.temporary_keys and needing_keys(site.frame, blocked)
+    site.tell(offer(site.frame, ["--temporary-keys"]) if helps else "Use --repair-creds FILE for each.")
     return True
 
 

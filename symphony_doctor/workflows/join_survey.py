@@ -7,13 +7,20 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes import system_key
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user, with_working_directory
 from symphony_doctor.join.configuration import read_nodes
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.safety.node_store import stream_directories
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
+from symphony_doctor.workflows.access_step import (
+    get_system_account,
+    propose_keys,
+)
 
 
 class Survey(Struct, frozen=True):
@@ -42,6 +49,25 @@ async def survey(shells: Sequence[NodeShell], frame: Frame) -> Survey:
     except RepairRefused as error:
         user = str(error)
     return Survey(tuple(each for each, *_ in found), system_account(primary.cluster), user, primary.access.tls, is_up)
+
+
+def has_unfinished_key(frame: Frame) -> bool:
+    """Tell whether the last attempt to add a key to the system account was interrupted, or failed."""
+    phases = [each.phase for each in frame.journal.entries() if each.action == system_key.ACTION]
+    return bool(phases) and phases[-1] in {journals.BEGAN, journals.FAILED}
+
+
+async def system_user_of(primary: NodeShell, frame: Frame) -> Credentials:
+    """Return a user of the primary's system account, which gets its key first if needed. Raises ``RepairRefused``."""
+    alone = frame.at(replace(frame.request, directories=(primary.place,), servers=()))
+    alone.options, alone.checks = replace(frame.options, services={"": primary.filled(primary.service)}), ()
+    propose_keys(alone)
+    cluster = await alone.observe()
+    then = "Then join the nodes. Unless they extend a cluster, Symphony is unavailable while its storage is copied."
+    accounts = [key.account for node in cluster.nodes for key in stream_directories(node)]
+    await get_system_account(alone, then, accounts, is_alone=True)
+    frame.is_confirmed = alone.is_confirmed
+    return await system_user(alone.access, alone.cluster)
 
 
 async def unnamed_peers(

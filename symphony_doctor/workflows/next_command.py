@@ -22,7 +22,7 @@ def next_command(report: Report, cluster: Cluster, request: Request) -> tuple[st
     gaps = [gap for result in report.results if result.is_applicable for gap in result.gaps]
     down = {node.name for node in cluster.nodes if node.is_down}
     unread = {node.name for node in cluster.nodes if node.directory is None}
-    if unread & {gap.node for gap in gaps} and "--ssh" not in request.options and _has_other_hosts(cluster, request):
+    if unread & {gap.node for gap in gaps} and "--ssh" not in request.options and has_other_hosts(cluster, request):
         names = request.verification.names if request.verification is not None else None
         return (*(_RUN if names is None else ("symphony-doctor", "verify", *names)), *request.options, "--ssh")
     is_lacking = any(gap.missing.reason is Reason.NO_CREDENTIALS and gap.node not in down for gap in gaps)
@@ -49,7 +49,8 @@ def _to_reach_nodes(options: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(word for before, word in pairwise(("", *options)) if _OF_LOAD_BALANCER.isdisjoint((before, word)))
 
 
-def _has_other_hosts(cluster: Cluster, request: Request) -> bool:
+def has_other_hosts(cluster: Cluster, request: Request) -> bool:
+    """Tell whether the cluster has nodes on hosts that ``--ssh`` could reach."""
     if any(each.container is not None or (each.host and each.host.program != "ssh") for each in request.directories):
         return False
     configs = [node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen)]

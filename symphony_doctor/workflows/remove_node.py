@@ -20,6 +20,7 @@ from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.removal_journal import RemovalJournal
 from symphony_doctor.changes.restarter import Phase, Restarter
+from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES
@@ -40,10 +41,19 @@ from symphony_doctor.safety.removal import (
     Unready,
     deleted_consumers,
     dropped_routes,
+    early_obstacle,
     find_node,
     former_nodes,
     is_known,
     plan_removal,
+)
+from symphony_doctor.workflows.access_step import (
+    get_system_account,
+    keys_lines,
+    needing_keys,
+    offer,
+    propose_keys,
+    ssh_option,
 )
 from symphony_doctor.workflows.remove_node_streams import StreamWork
 
@@ -80,18 +90,21 @@ class NodeRemoval:
 
     async def run(self) -> Result:
         """Plan, ask and remove. Raises ``UsageError`` for an unknown node, ``NoEvidence`` without access."""
+        propose_keys(self._frame)
         await self._survey()
         try:
             await self._start_interrupted()
             removal = await self._plan()
             if removal.is_done and not self._book.is_continued:
                 return Result(self._name, Status.REMOVED, removal, advice=tuple(self._advice))
-            self._tell(plan_text(removal, controls=self._controls(removal)) + "\n")
+            keys = keys_lines(self._frame, (each.account for each in removal.streams if each.changes))
+            self._tell("\n".join((plan_text(removal, controls=self._controls(removal)), *keys)))
         except FAILURES as error:
             if isinstance(error, UsageError):
                 raise
             return Result(self._name, Status.REFUSED, problems=tuple(str(error).splitlines()))
-        if problems := tuple(self._preflight(removal)):
+        self._propose_pauses(removal)
+        if problems := (*self._lacking_consent(removal), *self._preflight(removal)):
             return Result(self._name, Status.REFUSED, removal, problems)
         if self._options.dry_run:
             return Result(self._name, Status.PLANNED, removal, advice=tuple(self._advice))
@@ -115,12 +128,12 @@ class NodeRemoval:
     async def _survey(self) -> None:
         """Observe the cluster, and leave out the directories of nodes that were removed earlier."""
         cluster, name = await self._frame.observe(), self._name
-        system = system_account(cluster)
         if not any(each.is_up for each in cluster.nodes):
             raise NoEvidence("Could not connect to any node. Use `symphony-doctor run` to find out why")
-        if system is None or not self._frame.access.has_key(system, cluster):
-            raise NoEvidence(f"Cannot see all streams: {missing_credentials(system or '', cluster)}")
-        self._book = RemovalJournal(self._frame.journal, name, system)
+        if lacks_system_account(cluster, self._frame.access):
+            await self._get_access()
+            cluster = self._cluster
+        self._book = RemovalJournal(self._frame.journal, name, system_account(cluster) or "")
         if not (is_known(cluster, name) or self._book.is_continued):
             raise UsageError(f"The cluster has no node {name}. Its nodes: {join_names(n.name for n in cluster.nodes)}")
         node, former = find_node(cluster, name, self._book.progress.addresses), former_nodes(cluster)
@@ -132,6 +145,19 @@ class NodeRemoval:
             f"{files}. They contain the seeds of the cluster: protect or erase them. Never start {name} with them.",
         ]
         await self._leave_out({each.directory for each in former})
+
+    async def _get_access(self) -> None:
+        frame, name, node = self._frame, self._name, find_node(self._cluster, self._name)
+        if frame.shells and (refusal := early_obstacle(self._cluster, name)):
+            raise NoEvidence(refusal.reason)
+        # the node that leaves is not started for the key
+        shells = {key: each for key, each in frame.shells.items() if node is None or node.is_up or key != node.name}
+        then = f"Then give the data of {name} to the other nodes, remove {name}, and restart the others one at a time."
+        accounts = [each.account for each in self._cluster.streams]
+        try:
+            await get_system_account(frame, then, accounts, shells=shells, wanted=ssh_option(frame))
+        except RepairRefused as error:
+            raise NoEvidence(f"Cannot see all streams: {error}") from None
 
     async def _leave_out(self, places: set[str | None]) -> None:
         request = self._frame.request
@@ -190,19 +216,33 @@ class NodeRemoval:
                 self._book.update(f"{name} is up again", restarting="")
         await self._frame.observe()
 
-    def _preflight(self, removal: Removal) -> Iterator[str]:
-        """Yield what would keep the plan from being completed."""
-        cluster, access = self._cluster, self._frame.access
+    def _paused(self, removal: Removal) -> list[str]:
+        restarts = not self._frame.shells.keys().isdisjoint(removal.restarts)
+        return [each.name for each in removal.streams if each.why_few and restarts]
+
+    def _propose_pauses(self, removal: Removal) -> None:
+        if self._frame.dialogue.can_ask and not self._consent.pauses and self._paused(removal):
+            self._consent, self._frame.is_confirmed = replace(self._consent, pauses=True), False
+
+    def _lacking_consent(self, removal: Removal) -> Iterator[str]:
+        """Yield what the options do not allow, and the command that would."""
+        frame, cluster, access = self._frame, self._cluster, self._frame.access
         accounts = dict.fromkeys(each.account for each in removal.streams if each.changes)
         if lacking := [each for each in accounts if not access.can(each, cluster)]:
             more = f" ({plural(len(lacking), 'account')} in all)" if len(lacking) > 1 else ""
             yield f"Cannot change streams{more}: {missing_credentials(lacking[0], cluster)}"
-        few = [each.name for each in removal.streams if each.why_few]
-        if few and not self._consent.pauses and not self._frame.shells.keys().isdisjoint(removal.restarts):
+        if few := [] if self._consent.pauses else self._paused(removal):
             yield f"These streams would pause while their node restarts: {first_few(few, 3)}."
-            hint = "" if all(access.can(s.account, cluster) for s in removal.streams) else "--temporary-keys, or "
-            yield f"Use {hint}--allow-pause to accept this."
-        gate, node = Gate(cluster, is_preview=True), find_node(cluster, self._name)
+        can = partial(replace(access, makes_keys=True).can, cluster=cluster)
+        if (lacking or few) and all(map(can, lacking)) and not any(self._preflight(removal)):
+            best = plan_removal(cluster, self._name, can, self._addresses)
+            best = best if isinstance(best, Removal) else removal
+            options = ["--temporary-keys"] * bool(needing_keys(frame, (s.account for s in best.streams if s.changes)))
+            yield offer(frame, (*ssh_option(frame), *options, *["--allow-pause"] * bool(self._paused(best))))
+
+    def _preflight(self, removal: Removal) -> Iterator[str]:
+        """Yield what would keep the plan from being completed."""
+        gate, node = Gate(self._cluster, is_preview=True), find_node(self._cluster, self._name)
         stopped = [*([node.name] if node is not None and removal.is_up else []), *removal.restarts]
         for name in stopped:
             # with a node down, the quorum is judged after the removal of its peer

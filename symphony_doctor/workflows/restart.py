@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from enum import StrEnum
 from typing import Final
 
@@ -15,19 +16,26 @@ from symphony_doctor.changes.leaders import meta_leader
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
 from symphony_doctor.changes.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
+from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key, lacks_system_account, plan_key
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
 from symphony_doctor.model import timing
+from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation, confirmation
+from symphony_doctor.model.command import Operation, confirmation, shell_line
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.keys import system_account, trusted_signers
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._words import listing
-from symphony_doctor.safety.blind_restart import is_blind
+from symphony_doctor.safety.blind_restart import is_blind, is_cut_off, lacking_files
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import server_id
+from symphony_doctor.safety.removal import TOLERANT
+from symphony_doctor.workflows.access_step import (
+    offer,
+    ssh_option,
+)
 
 FAILED, INCOMPLETE = 1, 3
 
@@ -35,8 +43,12 @@ _ELECTIONS: Final = 2 * timing.ELECTION
 """Seconds for which the gate waits for leaders: a refusal halfway costs more than the wait."""
 
 _MOST_LOSSES: Final = 20
-_CREDENTIALS: Final = "Run `symphony-doctor credentials` once, and then this command again."
-_DIAGNOSE: Final = "Run `symphony-doctor run` to find the cause."
+_COSTS: Final = {
+    "--allow-pause": "With --allow-pause, streams with 1 or 2 replicas pause with their node.",
+    "--allow-unknown": "With --allow-unknown, unseen streams may pause, or lose data in memory.",
+    "--system-key": "With --system-key, the first restart adds a signing key to the system account,\n"
+    "so that the doctor sees all streams. The key stays until `fix undo`.",
+}
 _REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
 
 
@@ -89,17 +101,25 @@ class RollingRestart:
         self._frame, self._options, self._tell = frame, options, frame.dialogue.tell
         frame.elections = min(options.within, _ELECTIONS)
         self._nodes: dict[str, NodeResult] = {}
+        self._consent = options.consent
+        self._key: KeyPlan | None = None
 
     async def run(self) -> Result:
         """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
         frame, options = self._frame, self._options
         _, cluster = await frame.diagnose()
         shells = frame.shells
+        unread = [name for name in options.names if name not in shells and cluster.node(name)]
+        if unread and ssh_option(frame):
+            raise UsageError(f"{listing(unread)} cannot be restarted from here.\n{self._next_step(options.names)}")
         names = _chosen(cluster, shells, options)
         record = self._record(cluster, names)
         begun = {name for name in names if _has_begun(record, cluster, name, options.command)}
         done = {name for name, each in record.last.items() if each.phase == Phase.DONE and _is_up(cluster, name)}
         left = in_order(cluster, (name for name in names if name not in done), begun)
+        turns = [name for name in left if not (name in begun and _is_up(cluster, name))]
+        first = self._plan_access(turns)
+        left = in_order(cluster, sorted(left, key=lambda name: name != first), begun)
         others = [] if options.names else [node.name for node in cluster.nodes if node.name not in shells]
         for name in (*sorted(done), *left, *others):
             state = State.SKIPPED if name in done else State.PLANNED if name in left else State.UNREACHABLE
@@ -108,8 +128,9 @@ class RollingRestart:
             self._nodes[name].commands = _commands(shells[name], cluster, options.command, has_begun=name in begun)
         objections = await self._objections(left, begun)
         self._show(shells, objections, self._notes(record, begun - done))
-        if refusal := self._refusal(objections):
-            return self._result(FAILED, f"{refusal}Nothing was changed.")
+        if refusal := self._refusal(objections, turns):
+            step = self._next_step([*turns, *others])
+            return self._result(FAILED, f"{refusal}{step}\nNothing was changed.")
         if self._frame.options.dry_run:
             return self._result(0, "Dry run: nothing was changed.")
         consent = self._with_losses(objections)
@@ -119,14 +140,68 @@ class RollingRestart:
             async with frame.change() as change:
                 if self._record(cluster, names).last != record.last:
                     raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
-                return await self._restart(change, consent, record, left, begun)
-        except (Declined, Outdated) as error:
+                async with adding_key(change, self._key) if self._key else nullcontext():
+                    return await self._restart(change, consent, record, left, begun)
+        except (Declined, Outdated, KeyFailed, GateRefused, RestartFailed) as error:
             return self._result(FAILED, f"{error}.")
 
     def _record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
         options, identity = self._options, system_account(cluster) or cluster.name
         return open_record(
             self._frame.journal, names, options.command, identity=identity, now=time.time(), resumes=options.resumes
+        )
+
+    def _needed(self, names: Sequence[str]) -> list[str]:
+        """Return the options that these restarts need for their pauses and their access, beyond the given ones."""
+        frame, cluster, given = self._frame, self._frame.cluster, self._options.consent
+        gate, up = Gate(cluster, is_preview=True), [each for each in cluster.nodes if each.name in names and each.is_up]
+        serving = [each.name for each in up if gate.serves((each.name,))]
+        pauses = any(gate.stopping((name,)).stopped_consumers for name in serving) or any(
+            each.stream.config.num_replicas < TOLERANT and name in each.stream.listed_by | each.stream.assigned
+            for name in serving
+            for each in gate.stopping((name,)).unavailable
+        )
+        needed = ["--allow-pause"] if pauses and not given.pauses else []
+        if given.unknown or not is_blind(cluster) or not any(gate.stopping((name,)).unknown for name in serving):
+            return needed
+        # the others work without such a node, and it may be unable to pass a key on
+        if all(is_cut_off(cluster, each) and not lacking_files(cluster, each) for each in up):
+            return needed if self._key else [*needed, "--allow-unknown"]
+        can_add = lacks_system_account(cluster, frame.access) and frame.access.holders(
+            trusted_signers(cluster), cluster
+        )
+        return [*needed, "--system-key"] if can_add and not frame.options.system_key else needed
+
+    def _plan_access(self, turns: Sequence[str]) -> str:
+        """Plan the key and the consent that options give or a terminal proposes. Return the node of the key."""
+        frame, cluster, given = self._frame, self._frame.cluster, self._consent
+        proposed = self._needed(turns) if frame.dialogue.can_ask else []
+        pauses, unknown = "--allow-pause" in proposed, "--allow-unknown" in proposed
+        self._consent = replace(given, pauses=given.pauses or pauses, unknown=given.unknown or unknown)
+        if (frame.options.system_key or "--system-key" in proposed) and lacks_system_account(cluster, frame.access):
+            if isinstance(key := plan_key(cluster, frame.access, frame.shells, turns), Refusal):
+                self._tell("\n".join(wrapped(f"Cannot add the key: {key.reason}.")))
+            else:
+                self._key = key
+        return self._key.node if self._key else ""
+
+    def _next_step(self, names: Sequence[str]) -> str:
+        """Return the command with all options that these restarts need; if none would work, the one that shows why."""
+        frame, cluster, ssh = self._frame, self._frame.cluster, ssh_option(self._frame)
+        names = [name for name in in_order(cluster, names) if ssh or name in frame.shells]
+        needed, gate = self._needed(names), Gate(cluster, is_preview=True)
+        sees = self._consent.unknown or frame.options.system_key or bool({*needed} - {"--allow-pause"})
+        consent, away = Consent(pauses=True, unknown=sees, losses=frozenset(names)), _away(cluster)
+        # while a node is away, only its own restart can be judged
+        judged = [name for name in names if name in away] or names
+        if any(name not in frame.shells or lacking_files(cluster, cluster.node(name) or Node(name)) for name in names):
+            needed[:0] = ssh
+        if needed and not any(gate.without_consent((name,), Operation.RESTART, consent) for name in judged):
+            costs = (_COSTS[each] for each in needed if each in _COSTS and not frame.dialogue.can_ask)
+            return "\n".join((*costs, offer(frame, needed)))
+        causes = "".join(f"{name} is {'cut off' if _is_up(cluster, name) else 'down'}. " for name in away)
+        return (
+            f"{causes}To find the cause, run:\n  {shell_line('symphony-doctor', 'run', *frame.request.options, *ssh)}"
         )
 
     async def _objections(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
@@ -143,15 +218,19 @@ class RollingRestart:
                 found[name] = ()
             else:
                 if is_whole:
-                    await self._frame.objections((name,), operation, self._options.consent)
+                    await self._frame.objections((name,), operation, self._previewed(self._consent))
                 every = Gate(self._frame.cluster).objections((name,), operation)
                 found[name] = tuple(each for each in every if is_whole or each.ground is Ground.MEMORY)
-            is_whole &= node.is_up and name not in begun
+            is_whole &= node.is_up and name not in begun and not is_cut_off(self._frame.cluster, node)
         return found
 
     def _open(self, consent: Consent, name: str, objections: Iterable[Objection]) -> list[Objection]:
         stop = Gate(self._frame.cluster).stopping((name,))
-        return [each for each in objections if not consent.covers(each, stop)]
+        return [each for each in objections if not self._previewed(consent).covers(each, stop)]
+
+    def _previewed(self, consent: Consent) -> Consent:
+        """Return the consent for the plan. With a key, the gate sees all streams from the second restart on."""
+        return replace(consent, unknown=True) if self._key else consent
 
     def _show(
         self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], notes: Iterable[str]
@@ -161,6 +240,7 @@ class RollingRestart:
         leader, lines = meta_leader(cluster), [f"Restart {plural(len(objections), 'node')}, one at a time:"]
         for at, (name, found) in enumerate(objections.items(), 1):
             roles = ["meta leader"] * (name == leader) + ["down"] * (not _is_up(cluster, name))
+            roles += ["cut off"] * (_is_up(cluster, name) and name in _away(cluster))
             host = f" on {shells[name].control_host}" if shells[name].control_host else ""
             remark = f" ({', '.join(roles)})" if roles else ""
             lines.append(f"  {at}. {one_line(name + remark + host)}")
@@ -183,33 +263,39 @@ class RollingRestart:
             yield f"An earlier call has stopped {listing(sorted(begun))}{ran}. Use --no-resume to repeat that."
         if unreachable := self._in_state(State.UNREACHABLE):
             yield f"{listing(unreachable)} cannot be restarted from here. {_REACH}."
+        yield from self._key.lines if self._key else ()
+        if self._consent.pauses and not self._options.consent.pauses:
+            yield "Streams and consumers with 1 or 2 replicas pause while their node is down."
         if cluster.size == 1:
             yield "Symphony is unavailable while its only node restarts."
-        elif is_blind(cluster):
+        elif is_blind(cluster) and self._key is None:
             yield "Without the system account, the meta leader is unknown, and only leaders report on replicas."
 
-    def _refusal(self, objections: Mapping[str, Sequence[Objection]]) -> str:
-        """Return the lines on what prevents the plan, and how to go on; empty if at most a loss must be confirmed."""
-        given = replace(self._options.consent, losses=frozenset(objections))
-        lines: dict[str, None] = {}
+    def _refusal(self, objections: Mapping[str, Sequence[Objection]], turns: Sequence[str]) -> str:
+        """Return the lines on what prevents the plan; empty if at most a loss must be confirmed."""
+        given = replace(self._consent, losses=frozenset(objections))
+        lines, away = dict[str, None](), _away(self._frame.cluster)
+        needed = [] if self._frame.dialogue.can_ask else self._needed(turns)
+        # the gate would refuse halfway, after a node that is away has returned
+        for name in turns[1:] if needed and turns[0] in away else ():
+            self._nodes[name].state = State.REFUSED
         for name, found in objections.items():
             left = self._open(given, name, found)
+            if len(self._open(self._consent, name, found)) > len(left):
+                lines[f"The restart of {name} loses data. To confirm it, add {confirmation(name)}"] = None
             # all else follows from a lost quorum
             for each in [each for each in left if each.ground is Ground.QUORUM] or left:
                 self._nodes[name].state = State.REFUSED
-                if not self._open(replace(given, pauses=True), name, (each,)):
-                    lines["Scale the streams and consumers above to 3 replicas, or use --allow-pause."] = None
-                elif not self._open(replace(given, unknown=True), name, (each,)):
-                    lines[_CREDENTIALS if is_blind(self._frame.cluster) else _DIAGNOSE] = None
-                    lines["Or use --allow-unknown: streams may then pause, or lose data in memory."] = None
-                elif each.advice:
+                if each.ground is Ground.UNKNOWN and not needed and not away and not self._frame.options.system_key:
+                    lines[_COSTS["--allow-unknown"]] = None
+                elif each.advice and not away and self._open(replace(given, pauses=True), name, (each,)):
                     lines[f"{each.advice}."] = None
         refused = self._in_state(State.REFUSED)
         return "\n".join((f"{listing(refused)} must not be restarted now.", *lines, "")) if refused else ""
 
     def _with_losses(self, objections: Mapping[str, Sequence[Objection]]) -> Consent:
         """Ask for the name of each node that loses data, and mark it as refused without that."""
-        consent = self._options.consent
+        consent = self._consent
         for name, found in objections.items():
             if self._open(consent, name, found):
                 if not self._frame.dialogue.agrees_to_loss(f"Lose this data on {name}", name):
@@ -235,7 +321,11 @@ class RollingRestart:
             record.fail(restarter.current, str(error))
             rest = self._in_state(State.PLANNED)
             untouched = f"Not restarted: {listing(rest)}. " if rest else ""
-            return self._result(FAILED, f"{error}\n{untouched}Run the same command again to continue.")
+            step = "Run the same command again to continue."
+            needed = self._needed([restarter.current, *rest]) if isinstance(error, GateRefused) else ()
+            if needed and not self._frame.dialogue.can_ask:
+                step = self._next_step([restarter.current, *rest])
+            return self._result(FAILED, f"{error}\n{untouched}{step}")
         return self._summary()
 
     def _summary(self) -> Result:
@@ -302,6 +392,10 @@ def _commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bo
     if command and not has_begun:
         return *shell.control_commands(Operation.STOP), shell.filled(command), *shell.control_commands(Operation.START)
     return shell.control_commands(operation_for(node))
+
+
+def _away(cluster: Cluster) -> list[str]:
+    return [each.name for each in cluster.nodes if each.is_down or is_cut_off(cluster, each)]
 
 
 def _is_up(cluster: Cluster, name: str) -> bool:

@@ -1,9 +1,10 @@
-"""``credentials`` and ``join`` where symphony.config has only the seeds that the specification lists."""
+"""Commands that get their access where symphony.config has only the seeds that the specification lists."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,12 +13,16 @@ import pytest
 
 from symphony_doctor.formats.nats import jwt
 from symphony_doctor.lab import buckets, control
+from tests.support.program import Done
+from tests.support.terminal import on_terminal
 
-from .clients import restart_all, stored, writing
+from .clients import BUCKET, restart_all, stored, writing
 from .lab import HostLab, lab_of_hosts, roots
 from .machine import HOME
 
 pytestmark = pytest.mark.cluster
+
+KILLABLE = "echo $$ > /run/doctor; exec symphony-doctor"
 
 
 @pytest.fixture
@@ -40,6 +45,16 @@ def fetch(lab: HostLab, name: str) -> Path:
 
 def system_jwts(lab: HostLab) -> set[bytes]:
     return {(node.directory / "accounts" / f"{lab.keys.identity.system.key}.jwt").read_bytes() for node in lab.nodes}
+
+
+def offered(done: Done) -> str:
+    """Return the arguments of the only command on the screen, which must have a line of its own."""
+    assert (done.out + done.err).count("symphony-doctor ") == 1, done
+    return re.findall(r"^ +symphony-doctor (.*)$", done.out + done.err, re.MULTILINE)[0]
+
+
+def starts(lab: HostLab) -> list[int]:
+    return [lab.log_of(name).count("Starting nats-server") for name in lab.machines]
 
 
 @pytest.mark.extended
@@ -74,9 +89,9 @@ def test_a_key_is_added_with_one_restart_and_removed_again(lab: HostLab) -> None
 @pytest.mark.parametrize("killed", ["before", "after"])
 def test_a_run_that_is_killed_around_the_restart(lab: HostLab, killed: str, then: str) -> None:
     restart = "systemctl restart symphony; " * (killed == "after")
-    lab["node1"].write("/run/service", f"{restart}pkill -KILL -f 'symphony-doctor credentials'")
+    lab["node1"].write("/run/service", f"{restart}kill -KILL $(cat /run/doctor)")
     with writing(lab) as acknowledged:
-        assert lab["node1"].doctor("credentials --yes --service 'sh /run/service'").status != 0
+        assert lab["node1"].sh(f"{KILLABLE} credentials --yes --service 'sh /run/service'", check=False).status != 0
         assert "interrupted" in lab["node1"].doctor("fix log").out
         lab["node1"].doctor("run --select QU --wait 30s")
         done = lab["node1"].doctor("credentials --yes" if then == "continue" else "fix undo --yes")
@@ -93,6 +108,81 @@ def test_no_restart_while_another_node_is_down(lab: HostLab) -> None:
     done = lab["node1"].doctor("credentials --yes")
     assert (done.status, "All writes would stop" in done.err) == (1, True)
     assert (system_jwts(lab), lab.node("node1").pid is not None) == (before, True)
+
+
+CUT_OFF = """cd /opt/symphony; cp nats.config /run; sed -i '/^cluster/,$s/ name: .*/ name: other/' nats.config
+systemctl restart symphony; sleep 12"""
+RECONNECT = "cat /run/nats.config > /opt/symphony/nats.config"
+AWAY = {
+    "stopped": "systemctl stop symphony",
+    "hung": "kill -STOP $(systemctl show --property MainPID --value symphony)",
+    "cut-off": f"{CUT_OFF}; {RECONNECT}",
+}
+
+
+@pytest.mark.parametrize("fault", AWAY)
+def test_a_rolling_restart_gets_the_key_from_the_node_that_is_away(lab: HostLab, fault: str) -> None:
+    lab["node3"].sh(AWAY[fault])
+    node1, before = lab["node1"], starts(lab)
+    assert offered(node1.doctor("restart node1 --yes")) == "run --ssh"
+    unknown = " --allow-unknown" * (fault == "cut-off")
+    assert offered(node1.doctor("restart node3 --yes")) == f"restart node3 --yes --ssh{unknown}"
+    command = offered(node1.doctor("restart --yes"))
+    assert (command, starts(lab)) == ("restart --yes --ssh --system-key", before)
+    with lab.following():
+        done = node1.doctor(f"{command} --timeout 15s")
+    assert done.status == 0, done.out + done.err
+    assert (starts(lab), len(system_jwts(lab))) == ([each + 1 for each in before], 1)
+    assert "3 servers accepted the key" in done.out
+
+
+def test_a_node_that_stays_cut_off_keeps_no_key(lab: HostLab) -> None:
+    lab["node1"].sh(CUT_OFF)
+    done = lab["node1"].doctor("restart --ssh --yes --system-key --wait 5s --timeout 15s")
+    assert (done.status, starts(lab), "removed again" in done.out) == (1, [3, 1, 1], True), done.out + done.err
+    assert {jwt.decode(each).key_salt for each in system_jwts(lab)} == {""}
+    assert roots(lab["node1"].doctor("run --ssh --json")) == [("RT001", ["node1"])]
+
+
+def test_a_key_that_was_written_on_another_host_is_removed_there(lab: HostLab) -> None:
+    lab["node3"].sh("systemctl stop symphony")
+    assert lab["node1"].doctor("credentials --ssh --timeout 15s --yes --service false").status == 1
+    assert len({jwt.decode(each).key_salt for each in system_jwts(lab)}) == 2
+    assert "Use --ssh" in lab["node1"].doctor("fix undo --yes").err
+    lab["node3"].sh("systemctl start symphony; symphony-doctor run --select QU --wait 30s", check=False)
+    assert lab["node1"].doctor("fix undo --ssh --yes").status == 0
+    assert {jwt.decode(each).key_salt for each in system_jwts(lab)} == {""}
+
+
+def test_backups_get_their_access_with_one_confirmation_or_with_options(lab: HostLab) -> None:
+    node1 = lab["node1"]
+    timer = node1.doctor("backup save /opt/b --yes")
+    assert (timer.status, starts(lab)) == (3, [1, 1, 1])
+    assert offered(timer) == "backup save /opt/b --yes --system-key --temporary-keys"
+    with lab.following(), on_terminal(*node1.command("symphony-doctor", "backup", "save", "/opt/b")) as terminal:
+        terminal.wait(lambda: "[y/N]" in terminal.text, 120)
+        assert all(each in terminal.text for each in ("Restart node1", "temporary signing key"))
+        terminal.press(b"y\n")
+        assert (terminal.end(300), terminal.text.count("[y/N]")) == (0, 1), terminal.text
+    node1.sh("symphony-doctor fix undo --yes")
+
+    async def delete() -> None:
+        async with lab.client("alice") as client:
+            await buckets.request(client, f"STREAM.DELETE.KV_{BUCKET}")
+
+    asyncio.run(delete())
+    with lab.following():
+        done = node1.doctor(offered(node1.doctor(f"backup restore /opt/b --account alice --stream KV_{BUCKET}")))
+    assert (done.status, "Restored 1 stream" in done.out, starts(lab)) == (0, True, [3, 1, 1]), done.out + done.err
+
+
+def test_remove_node_offers_one_command_that_completes(tmp_path: Path) -> None:
+    with lab_of_hosts(tmp_path, 4) as lab, lab.following():
+        assert "No node node9" in lab["node1"].doctor("remove-node node9 --yes --system-key --temporary-keys").err
+        command = offered(lab["node1"].doctor("remove-node node4 --yes"))
+        assert (command, starts(lab)) == ("remove-node node4 --yes --ssh --system-key --temporary-keys", [1] * 4)
+        done = lab["node1"].doctor(f"{command} --timeout 15s")
+        assert done.status == 0, done.out + done.err
 
 
 def test_only_credentials_for_repairs_can_change_anything(lab: HostLab) -> None:
@@ -118,7 +208,7 @@ def test_join_gets_its_own_access_and_finds_the_data_directories(lab: HostLab) -
     lab.split()
     nodes = "/etc/symphony ssh://node2.example.com/etc/symphony spare=ssh://node3.example.com/etc/symphony"
     refused = lab["node1"].doctor(f"join {nodes} --yes")
-    assert (refused.status, "symphony-doctor credentials" in refused.err) == (2, True)
+    assert (refused.status, offered(refused)) == (2, f"join {nodes} --yes --system-key --temporary-keys")
     lab["node1"].sh("symphony-doctor credentials --yes")
     lab["node3"].sh("systemctl stop symphony; cd /var/lib/symphony; rm -r storage accounts /etc/symphony/nats.config")
     asyncio.run(_remove_peer(lab, "node3"))

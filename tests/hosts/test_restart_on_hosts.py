@@ -47,7 +47,7 @@ def test_without_ssh_and_the_system_account_it_restarts_its_own_node_and_says_so
     refused = here.doctor("restart --yes")
     print(refused.out)  # noqa: T201
     assert (refused.status, processes(lab)) == (1, before)
-    assert "symphony-doctor credentials" in " ".join(refused.out.split())
+    assert "\n  symphony-doctor restart --yes --ssh --system-key\n" in refused.out
     done = here.doctor("restart --yes --allow-unknown")
     print(done.out)  # noqa: T201
 

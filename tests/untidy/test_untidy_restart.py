@@ -10,11 +10,13 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
+from symphony_doctor.formats.nats import jwt
 from symphony_doctor.lab import buckets
 from tests.support.program import PROGRAM, crashing_service, lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
@@ -99,6 +101,36 @@ def test_a_restart_under_load_loses_nothing(tmp_path: Path) -> None:
             # with interest retention, a restarted replica can miss an acknowledgement
             one.records["alice", "EVENTS"].may_keep_more = True
             assert await audit.audit(one, is_last=True) == []
+
+    asyncio.run(scenario())
+
+
+def test_a_restart_that_is_killed_while_it_adds_the_system_key_continues(tmp_path: Path) -> None:
+    """It is killed after it has written the key, and again after the start, before the push."""
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3) as one:
+            await _replicate(one)
+            command = _restart(one, "--temporary-keys", "--system-key")
+            undo = commands.fix(one, "undo")
+            for each in (command, undo):
+                del each[each.index("--creds") : each.index("--creds") + 2]
+            name = f"accounts/{one.lab.keys.identity.system.key}.jwt"
+
+            def holders() -> int:
+                return sum(bool(jwt.decode((node.directory / name).read_bytes()).key_salt) for node in one.lab.nodes)
+
+            async with clients.busy(one):
+                for is_reached in (lambda: one.lab.node("node1").pid is None, lambda: one.lab.node("node1").pid):
+                    killed = await commands.run(command, stop_when=partial(_until, is_reached))
+                    assert (killed.status, holders()) == (-signal.SIGKILL, 1)
+                await _until(lambda: len(one.lab.urls()) == 3)
+                first = one.lab.node("node1").pid
+                assert ((await commands.run(command)).status, holders(), one.lab.node("node1").pid) == (0, 3, first)
+                assert ((await commands.run(undo)).status, holders()) == (0, 0)
+            # with interest retention, a restarted replica can miss an acknowledgement
+            one.records["alice", "EVENTS"].may_keep_more = True
+            assert await audit.after_change(one) == []
 
     asyncio.run(scenario())
 

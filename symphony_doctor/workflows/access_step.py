@@ -1,0 +1,96 @@
+"""Missing access as the first step of a command: proposed in a terminal, and otherwise a matter of its options."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from symphony_doctor.changes.frame import Frame
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, lacks_system_account, plan_key, unread_takers
+from symphony_doctor.join.text import wrapped
+from symphony_doctor.model.action import Refusal, RepairRefused
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.keys import trusted_signers
+from symphony_doctor.model.words import plural
+from symphony_doctor.workflows.next_command import has_other_hosts
+
+
+def offer(frame: Frame, options: Iterable[str], without: str = "") -> str:
+    """Return two lines that offer the typed command with more options. A terminal needs none that only consent."""
+    typed = [each for each in frame.options.typed if each != without]
+    wanted = [each for each in options if each == "--ssh" or not frame.dialogue.can_ask]
+    wanted += [] if frame.dialogue.can_ask or "--dry-run" in typed else ["--yes"]
+    at = typed.index("--") if "--" in typed else len(typed)
+    typed[at:at] = (each for each in dict.fromkeys(wanted) if each not in frame.options.typed)
+    return f"To go on, run:\n  {shell_line('symphony-doctor', *typed)}"
+
+
+def ssh_option(frame: Frame) -> list[str]:
+    """Return ``--ssh`` if that would reach more nodes."""
+    is_partial = "--ssh" not in frame.request.options and any(each.directory is None for each in frame.cluster.nodes)
+    return ["--ssh"] if is_partial and has_other_hosts(frame.cluster, frame.request) else []
+
+
+def with_ssh(frame: Frame, refusal: Refusal, options: Iterable[str] = ()) -> str:
+    """Return why no node can take the key, and the command that reaches one that can."""
+    helps = ssh_option(frame) and unread_takers(frame.cluster, frame.access)
+    return f"{refusal.reason}. {offer(frame, ('--ssh', *options))}" if helps else refusal.reason
+
+
+def needing_keys(frame: Frame, accounts: Iterable[str]) -> set[str]:
+    """Return the accounts that allow a login only with a temporary signing key, if the seeds can make one."""
+    access, cluster = frame.access, frame.cluster
+    can_sign = access.holders(trusted_signers(cluster), cluster)
+    return {each for each in {*accounts} if can_sign and not access.has_key(each, cluster)}
+
+
+def keys_lines(frame: Frame, accounts: Iterable[str]) -> list[str]:
+    """Return the line of a plan on temporary signing keys, if it has any."""
+    count = len(needing_keys(frame, accounts)) if frame.options.temporary_keys else 0
+    return [f"A temporary signing key is added to {plural(count, 'account')}, and removed again."] if count else []
+
+
+def propose_keys(frame: Frame) -> None:
+    """Plan with temporary signing keys if a person confirms the plan, which must name them."""
+    frame.options = replace(frame.options, temporary_keys=frame.options.temporary_keys or frame.dialogue.can_ask)
+
+
+async def get_system_account(
+    frame: Frame,
+    then: str,
+    accounts: Sequence[str],
+    *,
+    shells: Mapping[str, NodeShell] | None = None,
+    wanted: Sequence[str] = (),
+    is_alone: bool = False,
+) -> None:
+    """Get the system account, if it is missing, for a command that cannot plan without it.
+
+    The confirmation also covers the work that ``then`` describes, in some ``accounts``. An offered command gets the
+    ``wanted`` options. ``is_alone`` is for the primary of a join. Raises ``RepairRefused`` or ``DoctorError``.
+    """
+    cluster, options, dialogue = frame.cluster, frame.options, frame.dialogue
+    if not lacks_system_account(cluster, frame.access):
+        return
+    needed = [] if options.system_key or dialogue.can_ask else ["--system-key"]
+    needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(frame, accounts) else []
+    plan = plan_key(cluster, frame.access, frame.shells if shells is None else shells)
+    # the login works, so a timer goes on with it
+    if plan is PUSH_ONLY and (needed or options.dry_run):
+        return
+    if isinstance(plan, Refusal):
+        raise RepairRefused(plan.reason if is_alone else with_ssh(frame, plan, needed))
+    # only a working meta group shows that the other nodes have the same identity
+    if is_alone and not any(isinstance(each.streams, Seen) for each in cluster.listings):
+        plan = replace(plan, spreads=False)
+    steps = (*plan.lines, then, *keys_lines(frame, accounts))
+    dialogue.show(("This needs the system account. Plan:", *(line for each in steps for line in wrapped(each, "  "))))
+    if needed or options.dry_run:
+        command = offer(frame, (*wanted, *needed), without="--dry-run")
+        raise RepairRefused(f"no access to the system account. Nothing was changed. {command}")
+    async with frame.change() as change, adding_key(change, plan):
+        dialogue.tell("The key stays, however the rest of the plan ends.\n")
+    frame.is_confirmed = True
