@@ -128,8 +128,11 @@ def _take_after(handle: int, real: Path) -> None:
     try:
         old = real.stat()
     except FileNotFoundError:
-        folder = real.parent.stat()
-        os.fchown(handle, folder.st_uid, folder.st_gid)
+        owner = real.parent.stat()
+        if owner.st_uid == 0:
+            # a service that writes there through its group could not read a private file of root
+            owner = next((it for each in real.parent.glob(f"*{real.suffix}") if (it := each.lstat()).st_uid), owner)
+        os.fchown(handle, owner.st_uid, owner.st_gid)
         return
     os.fchown(handle, old.st_uid, old.st_gid)
     os.fchmod(handle, stat.S_IMODE(old.st_mode))

@@ -20,6 +20,7 @@ from symphony_doctor.api import (
     Mapping,
     MoveAside,
     Nats,
+    Node,
     NodePath,
     Prediction,
     Remedy,
@@ -39,7 +40,7 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import by_key, items_of, node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import EntryKind, by_key, items_of, node_finding, node_of, one_sample, require
 
 from ..common.trust import account_flaw, validity
 from ..common.wording import AT_RISK, DIVIDED, account_words, listing, short_key, token_words, verb
@@ -368,7 +369,7 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
     directory either.
 
     How it is seen: VARZ reports when the configuration was last loaded. On a server that was never reloaded, this is
-    the start time.
+    the start time. Without VARZ, the log shows a reload after the last start.
 
     What else it could be: a program reloads the server regularly, for example to renew certificates.
 
@@ -377,15 +378,30 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
     Verify: `nats server request variables --name NODE` shows config_load_time equal to start.
     """
     values = yield from require(cluster, lambda node: node.server)
-    for node, seen in sorted(values.items()):
-        since = seen.value.config_loaded_at - seen.value.started_at
-        if since <= margin_seconds:
+    for node in cluster.nodes:
+        if seen := values.get(node.name):
+            since, where = seen.value.config_loaded_at - seen.value.started_at, seen.where
+            if since <= margin_seconds:
+                continue
+            expected, actual = "config_load_time equal to the start time", f"{since:,.0f} s after the start"
+        elif node.is_up and (where := _reload_log(node)):
+            expected, actual = "no reload since the start", "Reloaded server configuration"
+        else:
             continue
         yield node_finding(
-            title=f"The server of {node} was reloaded and no longer fetches missing account JWTs",
+            title=f"The server of {node.name} was reloaded and no longer fetches missing account JWTs",
             detail="Until its next restart, it receives new accounts only through the periodic exchange.",
-            evidence=EvidenceEntry(
-                node, seen.where, "config_load_time equal to the start time", f"{since:,.0f} s after the start"
-            ),
-            remedies=(restart((node,), "it then fetches missing account JWTs again"),),
+            evidence=EvidenceEntry(node.name, where, expected, actual),
+            remedies=(restart((node.name,), "it then fetches missing account JWTs again"),),
         )
+
+
+def _reload_log(node: Node) -> str:
+    """Return the log that shows a reload after the last start or end in all logs of a node; empty if none does."""
+    entries = (
+        (each.until, log.path if each.kind is EntryKind.RELOADED else "")
+        for log in items_of(node.log)
+        for each in (log.history.entries if log.history else ())
+        if each.kind in {EntryKind.RELOADED, EntryKind.STARTED, EntryKind.STOPPED, EntryKind.KILLED, EntryKind.EXITED}
+    )
+    return max(entries, default=(0.0, ""))[1]

@@ -43,8 +43,10 @@ from ..common.deletions import partial_deletions
 from ..common.ongoing_complaints import duration
 from ..common.trust import account_flaw, account_issuers, is_trusted, partly_listed_keys, retired_keys
 from ..common.wording import DIVIDED, account_words, listing, verb
-from ..remedies.commands import edit, option, push_account, push_commands
+from ..remedies.commands import edit, option, push_account, push_commands, read_first
 from ..remedies.paths import parent
+
+_ELSEWHERE = "They may have a valid JWT of the account"
 
 
 @check(
@@ -141,7 +143,8 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
                 EvidenceEntry(node, where[node], f"{account}.jwt", "present" if account in held[node] else "missing")
                 for node in sorted(held)
             ),
-            remedies=(push,),
+            # only a node that was not read can have the JWT
+            remedies=(read_first(cluster, _ELSEWHERE) if len(lacking) == len(held) else ()) or (push,),
         )
 
 
@@ -304,7 +307,7 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     issuers = account_issuers(cluster)
     of_retired_keys = {account for accounts in retired_keys(cluster).values() for account in accounts}
     of_retired_keys |= {account for key in partly_listed_keys(cluster) for account in issuers[key]}
-    has_data = _data_test(cluster)
+    has_data, valid = _data_test(cluster), cache(lambda: _valid_files(cluster))
     foreign = _foreign_accounts(cluster, issuers, has_data)
     for issuer, accounts in foreign.items():
         yield _of_another_operator(cluster, issuer, accounts)
@@ -325,7 +328,7 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _stray(account, {node: [_path(cluster, node, account)] for node in sorted(held)})
             continue
         nodes = tuple(sorted(flaws))
-        good = [(_path(cluster, node, account), node) for node in sorted(held) if node not in flaws]
+        good = valid().get(account)
         bad = {node: [_path(cluster, node, account)] for node in nodes}
         yield Finding(
             title=f"The JWT of account {account_words(cluster, account)} is not valid on {listing(nodes)}",
@@ -342,9 +345,9 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
                 )
                 for node, (file, _) in sorted(held.items())
             ),
-            remedies=(push_account(good[0][0], account, good[0][1]),)
+            remedies=(push_account(good[1], account, good[0]),)
             if good
-            else _without_valid(account, bad, has_data=has_data(account)),
+            else read_first(cluster, _ELSEWHERE) or _without_valid(account, bad, has_data=has_data(account)),
             severity=None if good or has_data(account) else Severity.WARNING,
         )
 

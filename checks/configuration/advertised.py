@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Remedy,
     Same,
     Seen,
+    SettingChange,
     Severity,
     Subject,
     check,
@@ -22,7 +23,7 @@ from symphony_doctor.internal_api import ALL_INTERFACES, node_finding, require, 
 
 from ..common.settings import setting_of
 from ..common.wording import listing, verb
-from ..remedies.commands import configure, edit
+from ..remedies.commands import edit
 
 _Address = tuple[str, int | None]
 
@@ -104,15 +105,17 @@ _OWN = "the node's own address"
 
 
 def _advertise_own(key: str, entries: list[EvidenceEntry]) -> Remedy:
-    if len(entries) == 1 and entries[0].expected != _OWN:
-        own = entries[0].expected
-        change = f"set {key} to the node's own address ({own} on {entries[0].source})"
-        return configure("nats.config", (entries[0].source,), change, key=key, operation="set", value=own)
+    changes = {
+        entry.source: (SettingChange(key) if entry.expected == _OWN else SettingChange(key, "set", entry.expected),)
+        for entry in entries
+    }
     advertised = [f"{entry.expected} on {entry.source}" for entry in entries if entry.expected != _OWN]
     return edit(
         "nats.config",
-        [entry.source for entry in entries],
+        changes,
         f"set {key} to the node's own address" + (f" ({', '.join(advertised)})" if advertised else ""),
+        setting=changes,
+        is_choice=False,
     )
 
 

@@ -44,9 +44,10 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_finding, one_sample, require, with_condition
 
 from ..common.ongoing_complaints import events_of
+from ..common.settings import setting_of
 from ..common.terminating import terminating
 from ..common.wording import DIVIDED, STORE_FAILS
-from ..remedies.commands import RESTART, copy_key, edit, restart
+from ..remedies.commands import RESTART, configure, copy_key, edit, restart
 from ..remedies.starting import lacks_store_key
 
 _PLACE = re.compile(r"(?::\d+){1,2}$")
@@ -221,7 +222,8 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
         seen = values.get(node.name)
         if seen is None or seen.value:
             continue
-        configured = isinstance(node.nats_config, Seen) and node.nats_config.value.jetstream is not None
+        block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
+        configured = block is not None and block.enabled
         by_itself = configured and node.is_up
         still_on = not configured and isinstance(node.jetstream, Seen) and node.jetstream.value.enabled
         yield node_finding(
@@ -247,16 +249,16 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
                     restart((node.name,), "after you fix the cause, a restart enables JetStream"),
                 )
                 if by_itself
-                else (
-                    copy_key(
-                        (node.name,),
-                        "add the jetstream block of the other nodes",
-                        key="jetstream",
-                        model=_with_jetstream(cluster, values),
-                    ),
-                )
+                else (_enable(node, _with_jetstream(cluster, values)),)
             ),
         )
+
+
+def _enable(node: Node, model: str | None) -> Remedy:
+    key = "jetstream.enabled"
+    if setting_of(node, key) is not None:
+        return configure("nats.config", (node.name,), f"set {key} to true", key=key, operation="set", value="true")
+    return copy_key((node.name,), "add the jetstream block of the other nodes", key="jetstream", model=model)
 
 
 def _with_jetstream(cluster: Cluster, enabled: Mapping[str, Seen[bool]]) -> str | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
@@ -228,13 +230,22 @@ def _align(file: str, difference: Difference, settings: Settings) -> Remedy:
     if model is None:
         return edit(file, odd, f"choose the correct value of {key}, and set it on all nodes")
     usual = {each.path for each in settings[model]}
-    if difference.path not in usual:
+    # a list is copied or removed as a whole
+    path = tuple(takewhile(lambda name: not name.isdecimal(), difference.path))
+    if lacking := _first_lacking(path, usual):
         # a part of a block can be worse than none: with half of a tls block no server starts
-        is_block = len(difference.path) > 1 and all(path[:1] != difference.path[:1] for path in usual)
-        change = f"remove the {difference.path[0]} block" if is_block else f"remove {key}"
-        return edit(file, odd, change, setting=SettingChange(key))
-    change = f"set {key} to the value of {model}"
-    if "tls" in key.split("."):
-        # a block with a certificate and no key, or the reverse, stops the server
-        return edit(file, odd, change, setting=SettingChange(key, "copy", model))
-    return configure(file, odd, change, key=key, operation="copy", value=model)
+        key = ".".join(lacking)
+        change = f"remove {key}" if lacking == path else f"remove the {key} block"
+        return edit(file, odd, change, setting=SettingChange(key, "unset"))
+    if file == "nats.config":
+        path = min((_first_lacking(path, {each.path for each in settings[node]}) or path for node in odd), key=len)
+    key = ".".join(path)
+    setting = SettingChange(key, "copy", model)
+    is_choice = "tls" in path or path != difference.path
+    return edit(file, odd, f"set {key} to the value of {model}", setting=setting, is_choice=is_choice)
+
+
+def _first_lacking(path: tuple[str, ...], paths: set[tuple[str, ...]]) -> tuple[str, ...]:
+    """Return the outermost block or key of a path that a file lacks; empty if it has the key."""
+    starts = (path[: at + 1] for at in range(len(path)))
+    return next((start for start in starts if all(each[: len(start)] != start for each in paths)), ())

@@ -27,6 +27,7 @@ from ..common.streams import largest_reservations
 from ..common.terminating import require_staying
 from ..common.wording import IDENTITY, differing, listing, size_setting
 from ..remedies.commands import copy_key, edit
+from ..remedies.settings import raise_limit
 
 _LIMITS = ("max_mem", "max_file")
 _Sizes = dict[str, Seen[int | None]]
@@ -79,7 +80,7 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
         (limit, node): finding
         for node, seen in sorted(live.items())
         if seen.value.enabled and node in blocks
-        for limit, finding in _too_small(node, seen, blocks[node])
+        for limit, finding in _too_small(cluster, node, seen, blocks[node])
     }
     for at, limit in enumerate(_LIMITS):
         limits = {node: block[at] for node, block in blocks.items()}
@@ -196,7 +197,7 @@ _OVERSHOOT = 1.05
 
 
 def _too_small(
-    node: str, seen: Seen[JetStream], configured: tuple[Seen[int | None], ...]
+    cluster: Cluster, node: str, seen: Seen[JetStream], configured: tuple[Seen[int | None], ...]
 ) -> Iterator[tuple[str, Finding]]:
     live = seen.value
     numbers = (
@@ -221,14 +222,7 @@ def _too_small(
                     EvidenceEntry(node, seen.where, f"{limit} above {size_words(used)}", f"{limit} {size_words(most)}"),
                     *_entries(limit, {node: size}, f"{limit} above {size_words(used)}"),
                 ),
-                remedies=(
-                    edit(
-                        "nats.config",
-                        (node,),
-                        f"raise {limit} in the jetstream block above {size_words(used)}",
-                        setting=SettingChange(f"jetstream.{limit}"),
-                    ),
-                ),
+                remedies=(raise_limit(cluster, node, limit, used),),
                 severity=Severity.ERROR if what == "stored" else None,
             ),
         )

@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Same,
     Seen,
     SeparatingSetting,
+    SettingChange,
     Severity,
     Subject,
     check,
@@ -23,8 +24,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_of, node_finding, one_sample
 
 from ..common.wording import DIVIDED, listing, short_key, verb
-from ..remedies.commands import with_action
-from ..remedies.settings import restore_by_hand, restore_setting
+from ..remedies.settings import restore_in_file, restore_setting
 
 _IDENTITY = ("operator", "system_account")
 
@@ -98,8 +98,6 @@ def _restore(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy
     model = next((each.name for each in others if not separating_settings(cluster, each)), None)
     if changed.key in _IDENTITY:
         former = f"the values of {model}" if model else "the former values"
-        return restore_by_hand(node, "operator, system_account and resolver_preload", former)
-    by_hand = restore_by_hand(node, changed.key, f"the value of {model}" if model else "the former value")
-    return with_action(
-        by_hand, "config.set", "nats.config", (node.name,), key=changed.key, operation="copy", value=model
-    )
+        return restore_in_file(node, "operator, system_account and resolver_preload", former)
+    change = SettingChange(changed.key, "copy", model) if model else None
+    return restore_in_file(node, changed.key, f"the value of {model}" if model else "the former value", change)

@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     NatsConfig,
     Remedy,
     Same,
+    SettingChange,
     Severity,
     Subject,
     SymphonyConfig,
@@ -125,6 +126,7 @@ def _move(node: str, port: _Port, change: str, free: int) -> Remedy:
         "symphony.config" if port.what == "UI" else "nats.config",
         (node,),
         change + (", and change it in the routes of the other nodes" if port.what == "route" else ""),
+        setting=SettingChange("network.uiport", "set", str(free)) if port.what == "UI" else None,
     )
 
 

@@ -20,7 +20,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import require
 
 from ..common.wording import DIVIDED, differing, listing, model_of, short_key, side_by_side, token_words, usual
-from ..remedies.commands import edit, with_action
+from ..remedies.commands import copy_key
 
 
 @check(
@@ -55,7 +55,7 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
         return
     odd, model = differing(grouped), model_of(grouped)
-    by_hand = edit("nats.config", odd, f"copy resolver_preload from {model or 'the node with the newest JWTs'}")
+    change = f"copy resolver_preload from {model or 'the node with the newest JWTs'}"
     shown = {node: _preload_words(seen.value) for node, seen in values.items()}
     yield Finding(
         title=f"resolver_preload differs on {listing(odd)}",
@@ -63,17 +63,7 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", "resolver_preload"),
         nodes=odd,
         evidence=side_by_side(values, shown, usual(grouped, shown)),
-        remedies=(
-            with_action(
-                by_hand,
-                "config.copy-identity",
-                "nats.config",
-                odd,
-                key="resolver_preload",
-                operation="copy",
-                value=model,
-            ),
-        ),
+        remedies=(copy_key(odd, change, key="resolver_preload", model=model),),
     )
 
 

@@ -14,6 +14,9 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Node,
+    Seen,
+    SettingChange,
     Severity,
     Subject,
     check,
@@ -60,6 +63,7 @@ def login_timeouts(
     hosts = listing(dict.fromkeys(address.host for address, _ in found), 3)
     who = "Browsers" if all(address.is_websocket for address, _ in found) else "Clients"
     block = "authorization block (also in websocket.authorization, if that has a timeout)"
+    changes = {node.name: [*_timeouts(node, 5 * seconds)] for node in cluster.nodes}
     yield node_finding(
         title=f"Logins from {hosts} time out after {seconds} s",
         detail=f"{who} get 'Authentication Timeout', and connect only after some attempts or never.",
@@ -68,9 +72,7 @@ def login_timeouts(
             EvidenceEntry(node, "CONNZ", "logins in time", f"{count} ended with Authentication Timeout")
             for node, count in sorted(counts.items())
         ),
-        remedies=(
-            edit("nats.config", (node.name for node in cluster.nodes), f"set timeout: {5 * seconds} in the {block}"),
-        ),
+        remedies=(edit("nats.config", changes, f"set timeout: {5 * seconds} in the {block}", setting=changes),),
     )
 
 
@@ -88,3 +90,12 @@ def _timed_out(address: ClientAddress, since: float) -> list[ClientConnection]:
         are_clients = bool(logins) and not is_health_check(address, late)
     is_common = len(late) >= _LEAST_SHARE * (len(late) + len(logins))
     return late if are_clients and is_common else []
+
+
+def _timeouts(node: Node, seconds: int) -> Iterator[SettingChange]:
+    keys = [each.key for each in node.nats_config.value.settings] if isinstance(node.nats_config, Seen) else []
+    if keys and not any(key.startswith("authorization.") for key in keys):
+        yield SettingChange("authorization", "set", f"{{ timeout: {seconds} }}")
+    else:
+        yield SettingChange("authorization.timeout", "set", str(seconds))
+    yield from (SettingChange(key, "set", str(seconds)) for key in keys if key == "websocket.authorization.timeout")

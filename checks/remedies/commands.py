@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -31,6 +31,7 @@ from symphony_doctor.api import (
     peer_id,
     quorum_of,
 )
+from symphony_doctor.internal_api import action_of_edits
 
 from ..common.wording import listing
 
@@ -46,6 +47,7 @@ WAIT_UP = Wait(Goal.UP.value, heading="Wait until all nodes are up")
 LIST_SERVERS = Nats(("server", "list"), changes=False, is_system=True)
 REPORT_JETSTREAM = Nats(("server", "report", "jetstream"), changes=False, is_system=True)
 
+_Changes = SettingChange | Mapping[str, Sequence[SettingChange]]
 _HOST = re.compile(r"\w[\w.-]*")
 DURATION = re.compile(r"\d+[smh]")
 """A text that the server takes for a number, unless it is in quotation marks."""
@@ -154,54 +156,35 @@ def container_name(name: str) -> tuple[str, ...]:
     return ("--", name) if name.startswith("-") else (name,)
 
 
-def edit(file: str, nodes: Iterable[str], change: str, *, setting: SettingChange | None = None) -> Remedy:
+def edit(
+    file: str, nodes: Iterable[str], change: str, *, setting: _Changes | None = None, is_choice: bool = True
+) -> Remedy:
     """Edit a configuration file on some nodes and restart there.
 
-    ``change`` is a clause with an imperative, ``setting`` the same change as values.
+    ``change`` is a clause with an imperative. ``setting`` is the same as values: one for all nodes, or those of each.
     """
     every = tuple(nodes)
     order = ", one node at a time" if len(every) > 1 else ""
     words = f"Edit {file} on {listing(every, len(every))}: {change}"
-    return Remedy(
-        f"{words}. Then restart Symphony there{order}",
-        one_by_one(every, open_file(file, change=setting), RESTART),
-        Risk.DISRUPTIVE,
-        without_restart=words,
-    )
+    steps: list[AnyStep] = []
+    for node in every:
+        changes = setting[node] if isinstance(setting, Mapping) else (setting,)
+        steps += (*(Edit((file,), each, node=node) for each in changes), Restart(node=node), WAIT)
+    del steps[-1:]
+    title = f"{words}. Then restart Symphony there{order}"
+    return with_action(Remedy(title, tuple(steps), Risk.DISRUPTIVE, without_restart=words), is_choice=is_choice)
 
 
 def configure(file: str, nodes: Iterable[str], change: str, *, key: str, operation: str, value: str) -> Remedy:
-    """Edit one known key of a configuration file, which the doctor can do.
-
-    ``operation`` is ``set``, ``add`` or ``remove`` with the value itself, or ``copy`` with the node that the
-    value is taken from, so that no secret stands in a remedy.
-    """
-    every = tuple(nodes)
+    """Edit one key of a configuration file, where the operator has nothing to decide. See ``SettingChange``."""
     written = f'"{value}"' if operation == "set" and DURATION.fullmatch(value) else value
-    by_hand = edit(file, every, change, setting=SettingChange(key, operation, written))
-    return with_action(by_hand, "config.set", file, every, key=key, operation=operation, value=value)
+    return edit(file, nodes, change, setting=SettingChange(key, operation, written), is_choice=False)
 
 
-def with_action(
-    remedy: Remedy, action: str, file: str, nodes: tuple[str, ...], *, key: str, operation: str, value: str | None
-) -> Remedy:
-    """Return a remedy that edits a file by hand with the action that does the same, where the value is known."""
-    if value is None:
-        return remedy
-    if any("," in node for node in nodes):
-        # the parameter that names the nodes could name others
-        return remedy
-    return replace(
-        remedy,
-        action=action,
-        parameters=(
-            ("file", file),
-            ("key", key),
-            ("nodes", ",".join(nodes)),
-            ("operation", operation),
-            ("from" if operation == "copy" else "value", value),
-        ),
-    )
+def with_action(remedy: Remedy, *, is_choice: bool = False) -> Remedy:
+    """Return a remedy with the action that makes its edits, if all of them are exact."""
+    found = action_of_edits([each for each in remedy.commands if isinstance(each, Edit)])
+    return replace(remedy, action=found[0], parameters=found[1], is_choice=is_choice) if found else remedy
 
 
 def copy_key(nodes: Iterable[str], change: str, *, key: str, model: str | None) -> Remedy:
@@ -213,6 +196,14 @@ def copy_key(nodes: Iterable[str], change: str, *, key: str, model: str | None) 
 
 READ_ALL = Doctor("run", ("--ssh",))
 """Where the right repair depends on nodes whose files were not read."""
+
+
+def read_first(cluster: Cluster, why: str) -> tuple[Remedy, ...]:
+    """Return the remedy that reads the files of the other running nodes; nothing if all or none were given."""
+    unread = [node.name for node in cluster.nodes if node.directory is None and not node.is_down]
+    is_partial = unread and any(node.directory for node in cluster.nodes)
+    return (Remedy(f"Read the files of {listing(unread)} first. {why}", (READ_ALL,)),) if is_partial else ()
+
 
 CHECK_CONFIGURATION = Run(("symphony-doctor", "run", "--offline", "--select", "CF001"))
 """Parses the configuration files as the server does. Symphony has no such command."""
@@ -233,7 +224,8 @@ def push_account(file: str, key: str, node: str | None) -> Remedy:
     A resolver whose file was deleted or damaged under it takes the JWT for known; with a line end it does not.
     """
     return Remedy(
-        "Push the account JWT to all servers, with system-account credentials. The first command forces a rewrite",
+        "Push the account JWT to all servers. By hand, use system-account credentials; the first command forces a "
+        "rewrite",
         tuple(replace(each, node=node) for each in push_commands(file)),
         Risk.SAFE,
         "account.push",

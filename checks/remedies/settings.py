@@ -20,12 +20,14 @@ from symphony_doctor.api import (
     former_system_account,
     is_account_key,
     on_each,
+    size_words,
 )
 from symphony_doctor.internal_api import node_of
 
 from ..common.former_names import former_name
-from ..common.wording import listing, verb
+from ..common.wording import listing, size_setting, verb
 from .commands import (
+    edit,
     open_file,
     with_action,
 )
@@ -103,18 +105,29 @@ def keep_name(cluster: Cluster, name: str) -> Remedy:
 
 def restore_setting(node: Node, key: str, value: str | None) -> Remedy:
     """Set a key of nats.config back to the value that the server still runs with, which needs no restart."""
-    by_hand = restore_by_hand(node, key, value or "its former value")
-    if not value:
-        return by_hand
-    return with_action(by_hand, "config.set", "nats.config", (node.name,), key=key, operation="set", value=value)
+    change = SettingChange(key, "set", value) if value else None
+    return restore_in_file(node, key, value or "its former value", change)
 
 
-def restore_by_hand(node: Node, keys: str, former: str) -> Remedy:
-    """Let the operator edit nats.config; ``former`` is a value, or describes where to find it."""
-    return Remedy(
-        f"Set {keys} back to {former} in nats.config on {node.name} before the next start",
-        on_each((node.name,), open_file("nats.config")),
-    )
+def restore_in_file(node: Node, keys: str, former: str, change: SettingChange | None = None) -> Remedy:
+    """Edit nats.config without a restart; ``former`` is a value, or describes where to find it."""
+    title = f"Set {keys} back to {former} in nats.config on {node.name} before the next start"
+    return with_action(Remedy(title, on_each((node.name,), open_file("nats.config", change=change))))
+
+
+def raise_limit(cluster: Cluster, name: str, limit: str, used: int) -> Remedy:
+    """Raise max_mem or max_file of a node: to that of another node if it is enough, else as the operator chooses."""
+    sizes = {
+        node.name: (block.max_file if limit == "max_file" else block.max_memory) or 0
+        for node in cluster.nodes
+        if isinstance(node.nats_config, Seen) and (block := node.nats_config.value.jetstream) is not None
+    }
+    key, largest = f"jetstream.{limit}", max(sizes.values(), default=0)
+    if largest <= max(used, sizes.get(name, largest)):
+        change = f"raise {limit} in the jetstream block above {size_words(used)}"
+        return edit("nats.config", (name,), change, setting=SettingChange(key))
+    change = f"set {limit} in the jetstream block to {size_setting(largest)}"
+    return edit("nats.config", (name,), change, setting=SettingChange(key, "set", size_setting(largest)))
 
 
 def rejoin(node: Node) -> Remedy:

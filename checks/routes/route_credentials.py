@@ -29,7 +29,7 @@ from symphony_doctor.internal_api import is_refused_login, require
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
 from ..common.route_targets import are_connected, is_connected, nodes_apart
 from ..common.wording import comparable_secrets, differing, listing, model_of, verb
-from ..remedies.commands import edit, with_action
+from ..remedies.commands import edit
 
 _SECRETS = frozenset({"user", "username", "password", "pass", "token"})
 
@@ -128,15 +128,11 @@ def _logged(cluster: Cluster) -> Iterator[Finding]:
 def _share_credentials(nodes: tuple[str, ...], model: str | None) -> Remedy:
     """Give nodes the user and password for routes that another node has."""
     key = "cluster.authorization"
-    by_hand = edit(
-        "nats.config",
-        nodes,
-        f"set {key} and the credentials in cluster.routes "
-        + (f"to those of {model}" if model else "to one user and password for all nodes"),
-        # the title alone names both places to change
-        setting=SettingChange(key),
-    )
-    return with_action(by_hand, "config.set", "nats.config", nodes, key=key, operation="copy", value=model)
+    whose = f"those of {model}" if model else "one user and password for all nodes"
+    changes = (SettingChange(key, "copy", model or ""), SettingChange("cluster.routes", "log-in", model or ""))
+    setting = dict.fromkeys(nodes, changes if model else (SettingChange(key),))
+    change = f"set {key} and the credentials in cluster.routes to {whose}"
+    return edit("nats.config", nodes, change, setting=setting, is_choice=False)
 
 
 def _concerns(setting: Setting) -> bool:

@@ -45,7 +45,8 @@ from ..common.route_targets import (
     wrong_routes,
 )
 from ..common.wording import DOWN, listing, related_nodes, verb
-from ..remedies.commands import configure, edit, probe_address, restart
+from ..remedies.commands import configure, edit, probe_address, read_first, restart
+from ..remedies.routes import correct_route
 from ..remedies.starting import bring_up
 
 _UNDECIDED = frozenset({State.INTERRUPTED, State.CONTRADICTORY})
@@ -310,9 +311,7 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
             evidence=tuple(
                 EvidenceEntry(name, route.where, "a reachable route port", probe.why) for name, route, probe in routes
             ),
-            remedies=(
-                bring_up(cluster, targets) if down else _probe_or_correct(cluster, address, targets, listing_nodes)
-            ),
+            remedies=(bring_up(cluster, targets) if down else _probe_or_correct(cluster, routes[0][1], listing_nodes)),
             severity=Severity.WARNING if all(is_open(cluster, name, route) for name, route, _ in routes) else None,
         )
 
@@ -371,29 +370,15 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
     )
 
 
-def _probe_or_correct(
-    cluster: Cluster, address: str, targets: tuple[str, ...], nodes: tuple[str, ...]
-) -> tuple[Remedy, ...]:
-    """Look whether the port can be reached; where the other nodes have an address that answers, that one is right."""
+def _probe_or_correct(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Correct the route if the right address is known, else look whether the port can be reached."""
     inspection = Remedy(
-        f"Check from {nodes[0]} whether the port is reachable", on_each(nodes[:1], probe_address(address))
+        f"Check from {nodes[0]} whether the port is reachable", on_each(nodes[:1], probe_address(route.address))
     )
-    aims = set(targets) or {name for node in nodes for name in wrong_routes(cluster, node_of(cluster, node))[1]}
-    right = next(
-        (
-            route.address
-            for node in cluster.nodes
-            for route in items_of(node.configured_routes)
-            if isinstance(route.probe, Seen)
-            and route.address != address
-            and len(aims) == 1
-            and set(route.targets) == aims
-        ),
-        None,
-    )
-    if right is None:
-        return (replace(inspection, title=f"{inspection.title}. A firewall may block it"),)
-    return (edit("nats.config", nodes, f"replace {address} with {right} in cluster.routes"), inspection)
+    if correction := correct_route(cluster, route, nodes):
+        return correction, inspection
+    first = read_first(cluster, "They may show the right address")
+    return *first, replace(inspection, title=f"{inspection.title}. A firewall may block it")
 
 
 def _is_overloaded(cluster: Cluster, route: ConfiguredRoute, probe: Missing) -> bool:

@@ -20,11 +20,12 @@ from symphony_doctor.api import (
     check,
     on_each,
 )
-from symphony_doctor.internal_api import is_absent, node_finding, node_of, require
+from symphony_doctor.internal_api import is_absent, items_of, node_finding, node_of, require, route_addresses
 
 from ..common.former_names import former_name
+from ..common.route_targets import host_of
 from ..common.wording import listing
-from ..remedies.commands import configure, edit, restart
+from ..remedies.commands import configure, edit, read_first, restart
 
 
 @check("RT004", name="server-name", severity=Severity.ERROR, needs=(Kind.SERVER_NAME,), repairs_start=True)
@@ -81,9 +82,11 @@ def _duplicate(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict
 
 def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
     """Give one of several nodes its own name: the one that had another, else one without data, else the newest."""
-    for each in nodes:
-        if each != name and former_name(cluster, each) not in {None, name}:
-            return _name_server(cluster, each)
+    renamed = _renamed(cluster, name, nodes)
+    if len(renamed) == 1:
+        return _name_server(cluster, renamed[0])
+    if first := read_first(cluster, f"They show which node had the name {name} first"):
+        return first[0]
     empty = [each for each in nodes if (node := cluster.node(each)) is not None and _holds_nothing(node)]
     if empty:
         return _name_server(cluster, empty[-1])
@@ -101,6 +104,20 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
         "new node, with a different server_name and an empty storage/",
         inspection,
     )
+
+
+def _renamed(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> list[str]:
+    """Return the nodes that had the name which the meta group misses: by their logs, else by their places."""
+    former = {each: found for each in nodes if (found := former_name(cluster, each)) and found != name}
+    logs = {each: items_of(node_of(cluster, each).log) for each in former}
+    logged = [each for each in former if any(former[each] in log.former_names for log in logs[each])]
+    if len(logged) == 1:
+        return logged
+    return [
+        each
+        for each, found in former.items()
+        if found == each or any(f"{host_of(it)}.".startswith(f"{found}.") for it in route_addresses(cluster, each))
+    ]
 
 
 def _name_server(cluster: Cluster, node: str) -> Remedy:

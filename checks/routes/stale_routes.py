@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
+    ConfiguredRoute,
     EvidenceEntry,
     Finding,
     Gap,
@@ -19,7 +20,8 @@ from symphony_doctor.internal_api import gaps_of, node_finding, node_of
 
 from ..common.route_targets import former_address, route_port, wrong_routes
 from ..common.wording import listing, verb
-from ..remedies.commands import configure, edit
+from ..remedies.commands import edit
+from ..remedies.routes import correct_route
 
 
 @check("RT005", name="route-stale", severity=Severity.WARNING, needs=(Kind.CONFIGURED_ROUTES,))
@@ -54,6 +56,7 @@ def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
         nodes = tuple(entry.source for entry in entries)
         is_common = len(nodes) * 2 > cluster.size
         remove = f"remove {address} from cluster.routes"
+        setting = SettingChange("cluster.routes", "remove", address)
         yield node_finding(
             title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to {address}, which is not a node",
             detail=(
@@ -64,12 +67,8 @@ def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             subject=Subject("route", address),
             evidence=entries,
-            remedies=(
-                # what all nodes have may be meant: that is for people to decide
-                edit("nats.config", nodes, remove, setting=SettingChange("cluster.routes", "remove", address))
-                if is_common
-                else configure("nats.config", nodes, remove, key="cluster.routes", operation="remove", value=address),
-            ),
+            # what all nodes have may be meant: that is for people to decide
+            remedies=(edit("nats.config", nodes, remove, setting=setting, is_choice=is_common),),
             decision=f"Decide whether a node or a load balancer is still needed at {address}" if is_common else "",
         )
 
@@ -77,10 +76,12 @@ def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _moved(cluster: Cluster) -> Iterator[Finding]:
     """Report routes to the former address of a node, together for all nodes that have them."""
     stale: dict[tuple[str, str], list[EvidenceEntry]] = {}
+    routes: dict[str, ConfiguredRoute] = {}
     for node in cluster.nodes:
         former = former_address(cluster, node)
         if former is not None:
             route, moved = former
+            routes[route.address] = route
             stale.setdefault((route.address, moved), []).append(
                 EvidenceEntry(node.name, route.where, f"the address of {moved}", route.address)
             )
@@ -93,7 +94,8 @@ def _moved(cluster: Cluster) -> Iterator[Finding]:
             subject=Subject("route", address),
             evidence=entries,
             remedies=(
-                edit(
+                correct_route(cluster, routes[address], nodes)
+                or edit(
                     "nats.config",
                     nodes,
                     f"in cluster.routes, replace {address} with the address of {moved} and port {port}",

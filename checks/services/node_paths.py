@@ -74,6 +74,10 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
     if refused:
         origin = next(iter(refused.values())).origin
         change = f"add {origin} to allowed_origins of websocket, and remove same_origin if it is set"
+        changes = (
+            SettingChange("websocket.allowed_origins", "add", origin),
+            SettingChange("websocket.same_origin", "unset"),
+        )
         yield node_finding(
             title=f"{listing(refused)} {verb(len(refused), 'refuses', 'refuse')} WebSockets from pages of {origin}",
             detail="The user interface loads but does not connect.",
@@ -82,7 +86,7 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
                 EvidenceEntry(name, f"{each.url}, stage {each.stage}", "HTTP 101", "HTTP 403")
                 for name, each in refused.items()
             ),
-            remedies=(edit("nats.config", refused, change, setting=SettingChange("websocket.allowed_origins")),),
+            remedies=(edit("nats.config", refused, change, setting=dict.fromkeys(refused, changes)),),
         )
 
 
@@ -94,6 +98,7 @@ def _demands_certificate(paths: list[ClientPath], public: list[ClientPath]) -> F
     nodes = tuple(each.node for each in paths)
     is_certain = any(not each.is_unreachable for each in public)
     change = "remove verify and verify_and_map from the tls block of websocket"
+    changes = [SettingChange(f"websocket.tls.{key}", "unset") for key in ("verify", "verify_and_map")]
     return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'demands', 'demand')} a client certificate on the WebSocket port",
         detail="Browsers have none, so the user interface does not connect."
@@ -103,7 +108,7 @@ def _demands_certificate(paths: list[ClientPath], public: list[ClientPath]) -> F
             EvidenceEntry(each.node, f"{each.url}, stage {Stage.TLS}", "HTTP 101", "certificate required")
             for each in paths
         ),
-        remedies=(edit("nats.config", nodes, change, setting=SettingChange("websocket.tls.verify")),),
+        remedies=(edit("nats.config", nodes, change, setting=dict.fromkeys(nodes, changes)),),
         severity=Severity.ERROR if is_certain else Severity.WARNING,
     )
 

@@ -18,20 +18,49 @@ class JsonEditError(ValueError):
     """The value cannot be replaced with certainty; the message says why and never has a value."""
 
 
-def replace_value(raw: bytes, file: str, path: Path, written: str) -> bytes:
-    """Put ``written``, a JSON value, in the place of the one at ``path``.
+def replace_value(raw: bytes, file: str, path: Path, written: str | None, *, adds: bool = False) -> bytes:
+    """Put ``written``, a JSON value, in the place of the one at ``path``; ``None`` removes the key.
 
-    Raises ``FormatError`` where the file is none, ``JsonEditError`` where the key is not there once.
+    Raises ``FormatError`` where the file is none, ``JsonEditError`` where the key is not there once. With ``adds``, a
+    key that is not there becomes the first of its object.
     """
     text, marked = json_places.text_of(raw, file)
     before = json_places.leaves(text, file)
-    start, end = _span(text, path)
-    changed = text[:start] + written + text[end:]
-    after = json_places.leaves(changed, file)
-    kept = [(leaf.path, leaf.spelling) for leaf in before if leaf.path != path]
-    if [(leaf.path, leaf.spelling) for leaf in after if leaf.path != path] != kept:
+    if written is None:
+        changed = _removed(text, path)
+    elif adds:
+        changed = _added(text, path, written)
+    else:
+        start, end = _span(text, path)
+        changed = text[:start] + written + text[end:]
+    # an object that is or was empty is a leaf itself
+    kept, after = (
+        [(leaf.path, leaf.spelling) for leaf in leaves if leaf.path[: len(path)] != path[: len(leaf.path)]]
+        for leaves in (before, json_places.leaves(changed, file))
+    )
+    if after != kept:
         raise JsonEditError(f"replacing {'.'.join(path)} would change other values too")
     return (b"\xef\xbb\xbf" if marked else b"") + changed.encode()
+
+
+def _added(text: str, path: Path, written: str) -> str:
+    for depth, name in enumerate(path):
+        at = _span(text, path[:depth])[0]
+        if text[at] != "{":
+            raise JsonEditError(f"{'.'.join(path[:depth])} is not an object")
+        if name not in (members := dict(_members(text, at))):
+            member = ": {".join(map(json.dumps, path[depth:])) + f": {written}" + "}" * len(path[depth + 1 :])
+            return text[: _skip(text, at + 1)] + member + ("," if members else "") + text[at + 1 :]
+    start, end = _span(text, path)
+    return text[:start] + written + text[end:]
+
+
+def _removed(text: str, path: Path) -> str:
+    at, end = _span(text, path[:-1])[0], _span(text, path)[1]
+    if earlier := [span[1] for _, span in _members(text, at) if span[1] < end]:
+        return text[: earlier[-1]] + text[end:]
+    after = _skip(text, end)
+    return text[: at + 1] + text[after + 1 if text[after] == "," else end :]
 
 
 def written_value(raw: bytes, file: str, path: Path) -> str:

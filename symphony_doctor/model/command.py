@@ -58,7 +58,8 @@ class SettingChange(Struct, frozen=True):
     """A change of one setting in a configuration file.
 
     ``operation`` is ``set``, ``add`` or ``remove`` with the ``value``, or ``copy`` with the name of the node that has
-    the right value. Without an operation, the title of the remedy describes the change. ``line`` and ``old`` are empty
+    the right value. ``replace`` puts the value in place of the list item ``old``, and ``unset`` removes the key.
+    Without an operation, the title of the remedy describes the change. ``line`` and ``old`` are empty
     if unknown. Values have the quotation marks that the file needs.
     """
 
@@ -235,6 +236,9 @@ def edit_instruction(command: Command) -> str:
         "copy": f"set {key} to the value of {value}",
         "add": f"add {value} to {key}",
         "remove": f"remove {value} from {key}",
+        "replace": f"replace {old} with {value} in {key}",
+        "log-in": f"set the user and password in {key} to those of {value}",
+        "unset": f"remove {key}",
     }.get(change.operation, "")
     return f"# Edit {files}{f' line {change.line}' if change.line else ''}{f': {words}' if words else ''}"
 

@@ -14,6 +14,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.formats.nats.config import Array, Entry, Map, Scalar, Unknown, Value
 from symphony_doctor.formats.nats.config.lexer import Source
+from symphony_doctor.formats.nats.settings import canonical_key
 
 Path = tuple[str, ...]
 
@@ -56,6 +57,10 @@ def set_value(text: str, file: str, path: Path, value: str) -> str:
         return _add_key(text, file, path, spelled(value))
     if found.kind not in {"STRING", "BARE", "INTEGER", "FLOAT", "BOOLEAN", "DATE"}:
         raise EditError(_not_plain(path, found))
+    return _put(text, found, value)
+
+
+def _put(text: str, found: _Span, value: str) -> str:
     written = spelled(value)
     if text[found.start] == '"' and not written.startswith('"'):
         written = f'"{written}"'
@@ -78,17 +83,29 @@ def add_item(text: str, file: str, path: Path, value: str) -> str:
     return _before(text, first.start, written, is_key=False)
 
 
-def remove_item(text: str, file: str, path: Path, matches: Callable[[str], bool]) -> str:
-    """Take the one item that matches out of a list, and its line where nothing else stands on it."""
+def _item(text: str, file: str, path: Path, matches: Callable[[str], bool]) -> tuple[_Span, _Span]:
+    """Return a list and its one item that matches."""
     found = _find(text, file, path)
     if found is None or found.kind != "ARRAY_START":
         raise EditError(f"{'.'.join(path)} is not a list in this file")
     chosen = [item for item in found.items if item.kind in {"STRING", "BARE"} and matches(item.text)]
     if len(chosen) != 1:
         raise EditError(f"{'.'.join(path)} contains it {len(chosen)} times in this file; expected once")
+    return found, chosen[0]
+
+
+def replace_item(text: str, file: str, path: Path, old: str, new: str) -> str:
+    """Put a text in the place of another one in a list."""
+    _, item = _item(text, file, path, lambda each: each == old)
+    return _put(text, item, new)
+
+
+def remove_item(text: str, file: str, path: Path, matches: Callable[[str], bool]) -> str:
+    """Take the one item that matches out of a list, and its line where nothing else stands on it."""
+    found, item = _item(text, file, path, matches)
     if len(found.items) == 1:
         raise EditError(f"it is the only item in {'.'.join(path)}, and the server cannot start JetStream without one")
-    start, end = chosen[0].start, _skip(text, chosen[0].end)
+    start, end = item.start, _skip(text, item.end)
     if text[end : end + 1] == ",":
         end = _skip(text, end + 1)
         line = text.rfind("\n", 0, start) + 1
@@ -97,10 +114,10 @@ def remove_item(text: str, file: str, path: Path, matches: Callable[[str], bool]
         return text[:line] + text[stop:] if alone and stop is not None else text[:start] + text[end:]
     before = len(text[:start].rstrip(" \t\r\n"))
     if text[before - 1] == "," and "\n" not in text[before:start]:
-        return text[: before - 1] + text[chosen[0].end :]
+        return text[: before - 1] + text[item.end :]
     line, stop = text.rfind("\n", 0, start) + 1, _line_end(text, end)
     alone = not text[line:start].strip(_BLANKS)
-    return text[:line] + text[stop:] if alone and stop is not None else text[:start] + text[chosen[0].end :]
+    return text[:line] + text[stop:] if alone and stop is not None else text[:start] + text[item.end :]
 
 
 def is_only_change(old: Map, new: Map, path: Path, wanted: Callable[[Value | None, Value | None], bool]) -> bool:
@@ -114,7 +131,11 @@ def value_at(config: Map, path: Path) -> Value | None:
     """Return what the server accepts for a key."""
     value: Value | None = config
     for at, name in enumerate(path):
-        value = value.get(name, fold_case=path[0] != _CASE_SENSITIVE or at == 0) if isinstance(value, Map) else None
+        if not isinstance(value, Map):
+            return None
+        folds = path[0] != _CASE_SENSITIVE or at == 0
+        aliases = (each.key.lower() for each in value.entries if folds and canonical_key(each.key) == name)
+        value = value.get(name, *aliases, fold_case=folds)
     return value
 
 
@@ -144,7 +165,7 @@ def _block(text: str, file: str, path: Path) -> _Span | None:
 
 def _named(block: _Span, name: str, path: Path) -> list[_Span]:
     exact = len(path) > 1 and path[0] == _CASE_SENSITIVE
-    return [child for child in block.children if (child.key if exact else child.key.lower()) == name]
+    return [child for child in block.children if (child.key if exact else canonical_key(child.key)) == name]
 
 
 def _not_plain(path: Path, found: _Span) -> str:
@@ -154,8 +175,10 @@ def _not_plain(path: Path, found: _Span) -> str:
 
 def _add_key(text: str, file: str, path: Path, value: str) -> str:
     block = _block(text, file, path[:-1])
-    if block is None or not block.children:
+    if block is None or not (block.children or path[:-1]):
         raise EditError(f"this file has no block for {'.'.join(path)}")
+    if not block.children:
+        return f"{text[: block.start + 1]}\n  {path[-1]}: {value}\n{text[block.start + 1 :]}"
     return _before(text, block.children[0].key_start, f"{path[-1]}: {value}", is_key=True)
 
 
@@ -204,7 +227,7 @@ def _without(config: Map, path: Path) -> Map:
     name, *rest = path
     entries = []
     for entry in config.entries:
-        if entry.key.lower() != name:
+        if canonical_key(entry.key) != name:
             entries.append(entry)
         elif rest and isinstance(entry.value, Map):
             inner = _without(entry.value, tuple(rest))

@@ -134,7 +134,7 @@ def _unknown(value: Value, path: tuple[str, ...]) -> Iterator[UnknownSetting]:
         for item in value.items:
             yield from _unknown(item, path)
     elif isinstance(value, Map):
-        last = {_canonical(entry.key): entry for entry in value.entries}
+        last = {canonical_key(entry.key): entry for entry in value.entries}
         if value.unread is not None:
             yield UnknownSetting(path, value.unread.source, str(value.unread.position), tuple(sorted(last)))
         for key, entry in last.items():
@@ -307,7 +307,7 @@ def _preload(config: Map, read_token: ReadToken) -> Iterator[Preloaded]:
 
 def _flatten(value: Value, path: tuple[str, ...], rule: Rule, show: Show) -> Iterator[Setting]:
     if isinstance(value, Map):
-        last = {_canonical(entry.key): entry for entry in value.entries}
+        last = {canonical_key(entry.key): entry for entry in value.entries}
         for key, entry in sorted(last.items()):
             inside = rule.inside(entry.key) if isinstance(rule, Block) else None
             name = key if _is_shown(entry.key, rule) else show((), key, Shape.NAME if inside is not None else None)[0]
@@ -339,8 +339,9 @@ def _spelled(key: str, value: object) -> str:
 
 
 def _path(path: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(_canonical(key) for key in path)
+    return tuple(canonical_key(key) for key in path)
 
 
-def _canonical(key: str) -> str:
+def canonical_key(key: str) -> str:
+    """Return the one name for all spellings of an option."""
     return key if _KEY.fullmatch(key) else _ALIASES.get(key.lower(), key.lower())

@@ -1,4 +1,4 @@
-"""The action that pushes the newest valid JWT of an account to every resolver.
+"""The actions that give every resolver the newest valid JWT of an account: by a push, or else by a copy of its file.
 
 CLAIMS.UPDATE accepts expired, older and foreign JWTs with code 200, so this module validates the JWT first. A resolver
 compares a pushed JWT with the one that it last wrote, not with its file. So it does not rewrite a deleted or damaged
@@ -12,6 +12,8 @@ from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Any
 
+from msgspec.structs import replace
+
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats.jwt import decode, untimely
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
@@ -22,6 +24,8 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import system_account, trusted_signers
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.steps import Restart
 from symphony_doctor.remedies.actions._words import (
     account_words,
     client_of,
@@ -54,27 +58,85 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     source = next(
         (path for node in cluster.nodes if tokens.get(node.name) == newest and (path := _path(node, key))), ""
     )
-    return (
-        Step(
-            action="account.push",
-            parameters=(
-                ("account", key),
-                ("digest", newest.digest),
-                ("servers", str(len(running_nodes(cluster)))),
-                ("source", source),
-                ("files", "\n".join(paths)),
-                ("trusted", "\n".join(sorted(trusted_signers(cluster)))),
-            ),
-            title=f"Push the JWT of {account_words(cluster, key)} to all resolvers",
-            where=f"resolvers of {', '.join(node.name for node in lacking_nodes)}",
-            changes=tuple(
-                f"{node.name}: {_words(tokens.get(node.name), key, cluster)} -> {_words(newest, key, cluster)}"
-                for node in lacking_nodes
-            ),
-            risk=Risk.SAFE,
-            access=Access(system, (UPDATE, LOOKUP.format(key))),
+    step = Step(
+        action="account.push",
+        parameters=(
+            ("account", key),
+            ("digest", newest.digest),
+            ("servers", str(len(running_nodes(cluster)))),
+            ("source", source),
+            ("files", "\n".join(paths)),
+            ("trusted", "\n".join(sorted(trusted_signers(cluster)))),
         ),
+        title=f"Push the JWT of {account_words(cluster, key)} to all resolvers",
+        where=f"resolvers of {', '.join(node.name for node in lacking_nodes)}",
+        changes=tuple(
+            f"{node.name}: {_words(tokens.get(node.name), key, cluster)} -> {_words(newest, key, cluster)}"
+            for node in lacking_nodes
+        ),
+        risk=Risk.SAFE,
+        access=Access(system, (UPDATE, LOOKUP.format(key))),
     )
+    if not source or not _files_suffice(cluster, key, newest):
+        return (step,)
+    if any(_is_trusted(it, key, cluster) and (it.issued_at or 0) > (newest.issued_at or 0) for it in tokens.values()):
+        return Refusal("the newest JWT of the account is not valid now, which can be a lock. Reissue it if it is not")
+    return (_as_copy(step, cluster, lacking_nodes),)
+
+
+def _files_suffice(cluster: Cluster, key: str, newest: Token) -> bool:
+    """Tell whether a JWT can be copied instead: there is no system account, and the files show all that matters."""
+    # only the system account can ask a resolver
+    if any(isinstance(node.resolver_accounts, Seen) for node in cluster.nodes):
+        return False
+    for node in cluster.nodes:
+        files, config, store = node.account_files, node.nats_config, node.store
+        if not isinstance(files, Seen) or not isinstance(config, Seen):
+            # it may have a newer JWT, or have deleted the account; a node that is down cannot be asked either
+            if node.is_down:
+                continue
+            return False
+        own = [each for each in files.value if each.account == key]
+        # such a deletion leaves no file behind
+        is_hard = any((each.key, each.shown) == ("resolver.hard_delete", "true") for each in config.value.settings)
+        deleted = store.value.deleted_accounts if isinstance(store, Seen) else ()
+        was_deleted = any(it.subject == key and (it.issued_at or 0) >= (newest.issued_at or 0) for it in deleted)
+        if any(each.is_unread for each in own) or (not own and (is_hard or was_deleted)):
+            return False
+    return any(_path(node, key) and _held(node, key) != newest for node in cluster.nodes)
+
+
+def _as_copy(push: Step, cluster: Cluster, lacking: Iterable[Node]) -> Step:
+    """Turn a push into a copy of the file. A server reads the file whenever it does not have the account in memory."""
+    key = push["account"]
+    changes = {node.name: words for node, words in zip(lacking, push.changes, strict=True) if _path(node, key)}
+    restarts = [node.name for node in running_nodes(cluster) if node.name in changes and _must_load(node, key, cluster)]
+    return Step(
+        action="account.copy",
+        # with ``nodes``, the copy is not made without consent to the restart
+        parameters=(*push.parameters, ("node", next(iter(changes))), ("nodes", ",".join(restarts))),
+        title=f"Copy the JWT of {account_words(cluster, key)} to {', '.join(changes)}",
+        where=push["files"].replace("\n", ", "),
+        changes=tuple(changes.values()),
+        risk=Risk.SAFE,
+        afterwards=tuple(Restart(node=name) for name in restarts),
+        waits=bool(restarts),
+    )
+
+
+def _must_load(node: Node, key: str, cluster: Cluster) -> bool:
+    """Tell whether a server needs a restart to use a new file.
+
+    It may have an older JWT in memory, which no exchange replaces once the file is new (``saveIfNewer``). Or it has
+    started without the account, and so without its streams.
+    """
+    texts = (each.text for log in items_of(node.log) for each in log.repeated or ())
+    return _is_trusted(_held(node, key), key, cluster) or any(key in text for text in texts)
+
+
+def _is_trusted(token: Token | None, key: str, cluster: Cluster) -> bool:
+    """Tell whether the servers accept a JWT, at least at some time."""
+    return token is not None and push_obstacle(replace(token, expires_at=None, not_before=None), key, cluster) is None
 
 
 def push_obstacle(token: Token, key: str, cluster: Cluster) -> str | None:
@@ -126,6 +188,20 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
         await _push(action_io, text + b"\n", servers)
         taken = await _push(action_io, text, servers)
     return f"{taken} of {servers} resolvers accepted the JWT"
+
+
+async def _copy(step: Step, action_io: ActionIO) -> str:
+    text = (await action_io.read(step["source"]) or b"").rstrip(b"\r\n")
+    if sha256(text).hexdigest() != step["digest"]:
+        raise RepairRefused("the cluster changed since the plan: the planned JWT no longer exists")
+    _judge(text, step, action_io.now)
+    old = {path: await action_io.read(path) for path in step["files"].split("\n")}
+    if _newer(filter(None, old.values()), text, step):
+        raise RepairRefused("the account has a newer JWT")
+    action_io.began({"digest": step["digest"], "files": await _before(step, action_io)})
+    for path, content in old.items():
+        await action_io.replace(path, content, text, keep=False)
+    return f"wrote {', '.join(old)}"
 
 
 async def _text(step: Step, action_io: ActionIO, servers: int) -> bytes:
@@ -224,3 +300,5 @@ push = Action(
     undo=_undo,
     needs_quorum=False,
 )
+
+copy = replace(push, name="account.copy", title="Copy the newest valid JWT of an account to other nodes", apply=_copy)

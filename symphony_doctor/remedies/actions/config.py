@@ -1,6 +1,6 @@
 """Actions that edit one key of a configuration file in place. All other text, with its comments, stays.
 
-In nats.config a key is set, removed, or copied with its whole value from another node.
+A key is set, removed, or copied with its whole value from another node. A list can get or lose an item.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import json
 import posixpath
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -19,12 +20,13 @@ from symphony_doctor.formats import json_edit
 from symphony_doctor.formats.nats import config as nats_config
 from symphony_doctor.formats.nats import edit as nats_edit
 from symphony_doctor.formats.nats.addresses import route_address
-from symphony_doctor.formats.nats.config.option_kinds import DURATION_KEYS, duration
+from symphony_doctor.formats.nats.config.option_kinds import RESOLVER, TOP, block_of, scalar
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.configuration import NatsConfig, Setting
+from symphony_doctor.model.edits import COPY_IDENTITY, IDENTITY, SET, changes_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.raft import peer_id
@@ -35,23 +37,17 @@ from symphony_doctor.sources.remote.host import split_location
 
 _NATS: Final = "nats.config"
 _SYMPHONY: Final = "symphony.config"
-_KEYS: Final[Mapping[str, frozenset[str]]] = {
-    "client_advertise": frozenset({"set"}),
-    "cluster.advertise": frozenset({"set"}),
-    "cluster.name": frozenset({"set"}),
-    "cluster.routes": frozenset({"add", "remove", "log-in"}),
-    "port": frozenset({"set"}),
-    "server_name": frozenset({"set"}),
-    "websocket.port": frozenset({"set"}),
-}
 _OF_ONE_NODE: Final = frozenset(
     {"server_name", "host", "net", "port", "listen", "client_advertise", "cluster", "cluster.routes", "cluster.listen"}
 )
 """Keys that are never copied from another node."""
 
-_IDENTITY: Final = frozenset({"operator", "system_account", "resolver_preload"})
-_COPY_IDENTITY: Final = "config.copy-identity"
-_PORTS: Final = frozenset({"port", "websocket.port"})
+_ROUTES: Final = "cluster.routes"
+_OF_LISTS: Final = frozenset({"add", "remove", "replace"})
+_COPYING: Final = frozenset({"copy", "log-in"})
+_LITERAL: Final = re.compile(r"[0-9]{1,18}(?:[KMGT]B)?|true|false|\{ [\w :,]+ \}")
+"""A value that is written without quotation marks, if its option accepts that."""
+
 _LOGIN: Final = re.compile(r"(://)(?:[^@/\s\"',\]]*@)?")
 _FILES: Final = ("cert_file", "key_file", "ca_file")
 _KEPT: Final = ("network", "uiport")
@@ -61,98 +57,128 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
     lacking = missing_parameters(parameters, "file", "key", "nodes", "operation")
     if lacking:
         return Refusal(lacking)
-    nodes = [cluster.node(name) for name in parameters["nodes"].split(",")]
-    if (parameters["key"] in _IDENTITY) != (action == _COPY_IDENTITY):
-        return Refusal(f"{parameters['key']} is part of the identity, which the doctor only copies as a whole")
     one = {_NATS: _nats_step, _SYMPHONY: _symphony_step}.get(parameters["file"])
     if one is None:
         return Refusal(f"the doctor does not edit {parameters['file']}")
+    changes = changes_of(parameters)
+    # a server also uses its own route credentials to connect to the others
+    changes += [
+        (name, SettingChange(_ROUTES, "log-in", each.value))
+        for name, each in changes
+        if (each.key, each.operation) == ("cluster.authorization", "copy")
+    ]
     steps = []
-    for node in nodes:
-        if node is None:
+    for name, change in dict.fromkeys(changes):
+        if (change.key.partition(".")[0] in IDENTITY) != (action == COPY_IDENTITY and change.operation == "copy"):
+            return Refusal(f"{change.key} is part of the identity, which the doctor only copies as a whole")
+        if (node := cluster.node(name)) is None:
             return Refusal("the remedy contains a node that is not in the cluster")
-        step = one(parameters, cluster, node)
+        is_unset = isinstance(node.nats_config, Seen) and not _below(node.nats_config.value.settings, change.key)
+        if one is _nats_step and change.operation == "unset" and is_unset:
+            continue
+        step = one(change, cluster, node)
         if isinstance(step, Refusal):
             return step
         steps.append(replace(step, action=action))
-        if parameters["key"] == "cluster.authorization":
-            # a server also uses its own route credentials to connect to the others
-            login = _nats_step({**parameters, "key": "cluster.routes", "operation": "log-in"}, cluster, node)
-            steps += [login] if isinstance(login, Step) else []
-    return tuple(steps)
+    return tuple(steps) or Refusal(f"nats.config does not set {parameters['key']}")
 
 
-def _nats_step(parameters: Mapping[str, str], cluster: Cluster, node: Node) -> Step | Refusal:
-    key, operation, value = parameters["key"], parameters["operation"], parameters.get("value", "")
-    source = cluster.node(parameters.get("from", ""))
-    if operation in {"copy", "log-in"}:
-        if source is None or source is node or key in _OF_ONE_NODE - {"cluster.routes"}:
+def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
+    key, operation, value = change.key, change.operation, change.value.strip('"')
+    origin: tuple[tuple[str, str], ...] = ()
+    if operation in _COPYING:
+        source = cluster.node(change.value)
+        if source is None or source is node or key in _OF_ONE_NODE - {_ROUTES}:
             return Refusal(f"{key} in nats.config must be different on each node")
         if not isinstance(source.nats_config, Seen):
-            return Refusal(f"nats.config on {source.name} could not be read")
-    elif not _is_allowed(key, operation) or not _is_sound(key, value):
+            return _unread(source, _NATS)
+        origin = (("from", location_of(source, source.nats_config.value.path)),)
+    elif not _is_sound(key, operation, value):
         return Refusal(f"the doctor does not change {key} in nats.config (operation: {operation})")
     if not isinstance(node.nats_config, Seen):
-        return Refusal(f"nats.config on {node.name} could not be read")
-    if key == "server_name":
-        refusal = _rename_refused(cluster, node, value)
-        if refusal is not None:
-            return refusal
+        return _unread(node, _NATS)
     config = node.nats_config.value
+    refusal = _rename_refused(cluster, node, value) if key == "server_name" else None
+    if refusal := refusal or _out_of_reach(config, key, node.name):
+        return refusal
     path = location_of(node, config.path)
-    if key in _PORTS and all(each.key != key for each in config.settings):
-        return Refusal(f"nats.config of {node.name} does not set the port with {key}")
-    old = _old_value(config, key)
+    old = change.old or ", ".join(each.shown for each in _below(config.settings, key) if operation == "set")
     # the server still uses the value that is restored
     is_in_use = any(each.key == key for each in separating_settings(cluster, node))
-    shown = {
-        "add": f"{key}: + {value}",
-        "remove": f"{key}: - {value}",
-        "log-in": f"{key}: the user and password of the routes",
-    }.get(operation, f"{key}: {old or '(not set)'} -> {value}")
-    origin: tuple[tuple[str, str], ...] = ()
-    if source is not None and isinstance(source.nats_config, Seen):
-        origin = (("from", location_of(source, source.nats_config.value.path)),)
-        shown = f"{shown}, as on {source.name}" if operation == "log-in" else f"{key}: as on {source.name}"
+    item = "a route" if key == _ROUTES else "an entry"
+    doing, shown = {
+        "add": (f"add {item} to", f"+ {value}"),
+        "remove": (f"remove {item} from", f"- {value}"),
+        "replace": (f"replace {item} in", f"{old} -> {value}"),
+        "log-in": ("set the user and password in", f"the user and password of the routes, as on {value}"),
+        "copy": ("set", f"as on {value}"),
+        "set": ("set", f"{old or '(not set)'} -> {value}"),
+        "unset": ("remove", "removed"),
+    }[operation]
     return Step(
-        action="config.set",
+        action=SET,
         parameters=(
             ("file", _NATS), ("path", path), ("key", key), ("operation", operation), ("value", value),
             ("old", old), ("node", node.name), *origin,
         ),
-        title=f"In nats.config on {node.name}, {_doing(operation, key)}",
+        title=f"In nats.config on {node.name}, {doing} {key}",
         where=path,
-        changes=(shown, "the old file is kept next to it"),
+        changes=(f"{key}: {shown}", "the old file is kept next to it"),
         risk=Risk.SAFE,
         afterwards=() if is_in_use else (Restart(node=node.name),),
         waits=not is_in_use,
     )  # fmt: skip
 
 
-def _doing(operation: str, key: str) -> str:
-    return {
-        "add": f"add a route to {key}",
-        "remove": f"remove a route from {key}",
-        "log-in": f"set the user and password in {key}",
-    }.get(operation, f"set {key}")
+def _unread(node: Node, file: str) -> Refusal:
+    why = "was not read. Use --ssh or --node" if node.directory is None else "could not be read"
+    return Refusal(f"{file} on {node.name} {why}")
 
 
-def _is_allowed(key: str, operation: str) -> bool:
-    return (operation == "set" and _is_duration(key)) or operation in _KEYS.get(key, frozenset())
+def _below(settings: tuple[Setting, ...], key: str) -> list[Setting]:
+    """Return the setting of a key, or those in its block or list."""
+    return [each for each in settings if f"{each.key}.".startswith(f"{key}.")]
 
 
-def _is_duration(key: str) -> bool:
-    return key == "resolver.interval" or key.rpartition(".")[2] in DURATION_KEYS
+def _out_of_reach(config: NatsConfig, key: str, node: str) -> Refusal | None:
+    """Refuse a key whose value does not come from nats.config itself, or whose block is missing."""
+    own, (block, _, name) = _below(config.settings, key), key.rpartition(".")
+    if name == "port" and not own:
+        return Refusal(f"nats.config of {node} does not set the port with {key}")
+    if block == "cluster" and config.cluster is None:
+        return Refusal(f"nats.config of {node} has no cluster block. Add it by hand")
+    near = own or _below(config.settings, block)
+    if near and not any(f"{posixpath.basename(config.path)}:" in each.where for each in near):
+        return Refusal(f"{key} of {node} comes from an included file or a variable. Edit {near[0].where} by hand")
+    return None
 
 
-def _is_sound(key: str, value: str) -> bool:
-    if not value or any(character.isspace() for character in value):
+def _is_sound(key: str, operation: str, value: str) -> bool:
+    # another store or a lost key costs the data, so only a procedure changes them
+    if key.removeprefix("jetstream.") in {"store_dir", "key"}:
         return False
-    if key == "cluster.routes":
-        return "@" not in value and route_address(value) is not None
-    if key in _PORTS:
-        return value.isascii() and value.isdigit()
-    return not _is_duration(key) or duration(value) is not None
+    if operation == "unset":
+        return key not in {*_OF_ONE_NODE, "jetstream"}
+    if not value or (any(character.isspace() for character in value) and not _LITERAL.fullmatch(value)):
+        return False
+    if key == _ROUTES:
+        return operation in _OF_LISTS and "@" not in value and route_address(value) is not None
+    return operation in _OF_LISTS or (operation == "set" and _typed(key, value) is not None)
+
+
+def _typed(key: str, value: str) -> nats_config.Value | None:
+    """Return a value in the type that its option needs; ``None`` if the server would refuse it."""
+    *blocks, name = key.split(".")
+    known = TOP
+    for block in blocks:
+        known = block_of(known, block) or {}
+    kind = (RESOLVER if blocks == ["resolver"] else known).get(name)
+    for written in (*([value] if _LITERAL.fullmatch(value) else []), nats_edit.spelled(value)):
+        with suppress(FormatError, UnicodeError):
+            found = _parsed(f"value: {written}\n".encode(), _NATS, _Files()).entries[0].value
+            if kind is not None and kind(found) is None:
+                return found
+    return None
 
 
 def _rename_refused(cluster: Cluster, node: Node, value: str) -> Refusal | None:
@@ -164,7 +190,9 @@ def _rename_refused(cluster: Cluster, node: Node, value: str) -> Refusal | None:
         other.server_name.value for other in cluster.nodes if other is not node and isinstance(other.server_name, Seen)
     }
     is_running_as = isinstance(node.server, Seen) and node.server.value.server_name == value
-    if value not in taken and (is_running_as or (value == node.name and peer_id(value) in _peers(cluster))):
+    # a node whose name is unknown may be that peer
+    is_own = value == node.name or all(isinstance(each.server_name, Seen) for each in cluster.nodes if each is not node)
+    if value not in taken and (is_running_as or (is_own and peer_id(value) in _peers(cluster))):
         return None
     directories = node.stream_directories
     empty = (isinstance(directories, Seen) and not directories.value) or (
@@ -177,65 +205,54 @@ def _rename_refused(cluster: Cluster, node: Node, value: str) -> Refusal | None:
 
 
 def _peers(cluster: Cluster) -> frozenset[str]:
-    """Return the ids of the meta group's peers, as any server has them."""
+    """Return the ids of the meta group's peers, as any server or store has them."""
+    stored = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
     return frozenset(
         replica.peer or peer_id(replica.name) for view in meta_views(cluster).values() for replica in view.replicas
-    )
+    ).union(*(each.value.peers for each in stored if isinstance(each, Seen)))
 
 
-def _old_value(config: NatsConfig, key: str) -> str:
-    located = None
-    if key == "server_name":
-        located = config.server_name
-    elif key == "cluster.name" and config.cluster is not None:
-        located = config.cluster.name
-    elif key == "cluster.routes" and config.cluster is not None:
-        return ", ".join(route.address for route in config.cluster.routes)
-    elif key == "resolver.interval" and config.resolver is not None and config.resolver.interval is not None:
-        return f"{config.resolver.interval:g}s"
-    return located.value if located is not None else ""
-
-
-def _symphony_step(parameters: Mapping[str, str], cluster: Cluster, node: Node) -> Step | Refusal:
-    source = cluster.node(parameters.get("from", ""))
-    if parameters["operation"] != "copy" or source is None or source is node:
-        return Refusal("a value in symphony.config can only be copied from another node")
+def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
+    key, operation, is_copy = change.key, change.operation, change.operation == "copy"
+    source = cluster.node(change.value) if is_copy else node
+    if operation not in {"copy", "set", "unset"} or source is None:
+        return Refusal(f"the doctor does not change {key} in symphony.config (operation: {operation})")
     if not isinstance(node.symphony_config, Seen) or not isinstance(source.symphony_config, Seen):
-        return Refusal(f"symphony.config on {node.name} or {source.name} could not be read")
-    old, new = (
-        _setting(each.settings, parameters["key"])
-        for each in (node.symphony_config.value, source.symphony_config.value)
-    )
-    if old is None or new is None:
-        return Refusal(f"{parameters['key']} is not exactly once in both files")
-    if old.path == _KEPT:
+        return _unread(source if isinstance(node.symphony_config, Seen) else node, _SYMPHONY)
+    here, there = node.symphony_config.value, source.symphony_config.value
+    old, new = _below(here.settings, key), _below(there.settings, key)
+    # a name can contain dots
+    paths = {it.path[: at + 1] for it in new for at in range(len(it.path)) if ".".join(it.path[: at + 1]) == key}
+    if len(paths) > 1 or not (paths or operation == "set") or len({each.path for each in old}) < len(old):
+        return Refusal(f"{key} is not exactly once in symphony.config")
+    if is_copy and any(each.path == _KEPT for each in new):
         return Refusal("network.uiport is different on each node")
-    if _is_identity(old, node) or _is_identity(new, source):
+    if any(_is_identity(each, node) for each in old) or any(_is_identity(each, source) for each in new):
         return Refusal("the value is part of the identity. Copy the whole identity by hand, after a backup of storage/")
-    if old.shown == new.shown:
+    before, after = (", ".join(each.shown for each in settings) for settings in (old, new))
+    if is_copy and before == after:
         return Refusal(f"{node.name} already has the value of {source.name}")
-    path, origin = (
-        location_of(each, config.path)
-        for each, config in ((node, node.symphony_config.value), (source, source.symphony_config.value))
-    )
+    value = change.value if _LITERAL.fullmatch(change.value) else json.dumps(change.value.strip('"'))
+    doing, after = {
+        "copy": (f"set {key} to the value of {source.name}", after),
+        "set": (f"set {key}", value),
+        "unset": (f"remove {key}", "(not set)"),
+    }[operation]
+    path = location_of(node, here.path)
     return Step(
-        action="config.set",
+        action=SET,
         parameters=(
-            ("file", _SYMPHONY), ("path", path), ("key", json.dumps(old.path)),
-            ("operation", "copy"), ("from", origin), ("node", node.name),
+            ("file", _SYMPHONY), ("path", path), ("key", json.dumps(paths.pop() if paths else key.split("."))),
+            ("operation", operation), ("from", location_of(source, there.path)) if is_copy else ("value", value),
+            ("node", node.name),
         ),
-        title=f"In symphony.config on {node.name}, set {old.key} to the value of {source.name}",
+        title=f"In symphony.config on {node.name}, {doing}",
         where=path,
-        changes=(f"{old.key}: {old.shown} -> {new.shown}", "the old file is kept next to it"),
+        changes=(f"{key}: {before or '(not set)'} -> {after}", "the old file is kept next to it"),
         risk=Risk.SAFE,
         afterwards=(Restart(node=node.name),),
         waits=True,
     )  # fmt: skip
-
-
-def _setting(settings: tuple[Setting, ...], key: str) -> Setting | None:
-    found = [each for each in settings if each.key == key]
-    return found[0] if len(found) == 1 else None
 
 
 def _is_identity(setting: Setting, node: Node) -> bool:
@@ -311,44 +328,64 @@ def _digest(content: bytes) -> str:
 
 
 def _edited_symphony(step: Step, raw: bytes, files: _Files) -> bytes:
-    source = files[step["from"]]
-    if source is None:
-        raise RepairRefused(f"{step['from']} no longer exists")
     keys = tuple(json.loads(step["key"]))
-    return json_edit.replace_value(raw, step["path"], keys, json_edit.written_value(source, step["from"], keys))
+    written = step["value"] if step["operation"] == "set" else None
+    if step["operation"] == "copy":
+        if (source := files[step["from"]]) is None:
+            raise RepairRefused(f"{step['from']} no longer exists")
+        written = json_edit.written_value(source, step["from"], keys)
+    return json_edit.replace_value(raw, step["path"], keys, written, adds=True)
 
 
 def _edited_nats(step: Step, raw: bytes, files: _Files) -> bytes:
-    path, value = step["path"], step["value"]
-    keys = tuple(step["key"].split("."))
-    if step["operation"] in {"copy", "log-in"}:
-        return _copied_nats(step, raw, keys, files)
-    change = SettingChange(step["key"], step["operation"], value)
-    return _changed_nats(raw, path, change, lambda text: _parsed(text, path, files))
+    if step["operation"] in _COPYING:
+        return _copied_nats(step, raw, tuple(step["key"].split(".")), files)
+    change = SettingChange(step["key"], step["operation"], step["value"], old=step["old"])
+    return _changed_nats(raw, step["path"], change, lambda text: _parsed(text, step["path"], files))
+
+
+def _text(raw: bytes) -> str:
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        raise nats_edit.EditError("it is not UTF-8 text: an edit could change other bytes") from None
 
 
 def _changed_nats(raw: bytes, path: str, change: SettingChange, parsed: Callable[[bytes], nats_config.Map]) -> bytes:
-    """Set a key, or add an item to a list or remove it. Raises ``EditError`` or ``FormatError``."""
-    keys, value = tuple(change.key.split(".")), change.value
-    try:
-        text = raw.decode()
-    except UnicodeDecodeError:
-        raise nats_edit.EditError("it is not UTF-8 text: an edit could change other bytes") from None
-    old = parsed(raw)
-    address = route_address(value)
-    if change.operation == "add":
-        if any(route_address(each) == address for each in nats_edit.texts(nats_edit.value_at(old, keys))):
-            raise nats_edit.EditError("the route already exists")
-        changed = nats_edit.add_item(text, path, keys, value)
-    elif change.operation == "remove":
-        changed = nats_edit.remove_item(text, path, keys, lambda item: route_address(item) == address)
-    elif change.key in _PORTS:
-        changed = nats_edit.set_source(text, path, keys, value)
+    """Set or remove a key, or change an item of a list. Raises ``EditError`` or ``FormatError``."""
+    keys, text, old = tuple(change.key.split(".")), _text(raw), parsed(raw)
+    if change.operation in _OF_LISTS:
+        changed, items = _changed_list(text, path, change, nats_edit.texts(nats_edit.value_at(old, keys)))
+        _must_be_right(old, parsed(changed.encode()), keys, lambda _, after: nats_edit.texts(after) == items)
+        return changed.encode()
+    value = _typed(change.key, change.value) if change.operation == "set" else None
+    if change.operation == "unset":
+        changed = nats_edit.remove_key(text, path, keys)
+    elif value is None or isinstance(scalar(value), str):
+        changed = nats_edit.set_value(text, path, keys, change.value)
     else:
-        changed = nats_edit.set_value(text, path, keys, value)
-    wanted = _wanted(change.operation, int(value) if change.key in _PORTS else value)
-    _must_be_right(old, parsed(changed.encode()), keys, wanted)
+        changed = nats_edit.set_source(text, path, keys, change.value)
+    _must_be_right(old, parsed(changed.encode()), keys, lambda _, after: nats_edit.is_same(after, value))
     return changed.encode()
+
+
+def _changed_list(text: str, path: str, change: SettingChange, items: tuple[str, ...]) -> tuple[str, tuple[str, ...]]:
+    """Return the text with a changed list, and the items that the server must read in it."""
+    keys, value = tuple(change.key.split(".")), change.value
+    meaning = route_address if change.key == _ROUTES else str
+    is_there = meaning(value) in map(meaning, items)
+    if change.operation == "add":
+        if is_there:
+            raise nats_edit.EditError(f"the {'route' if change.key == _ROUTES else 'entry'} already exists")
+        return nats_edit.add_item(text, path, keys, value), (value, *items)
+    gone = [each for each in items if meaning(each) == meaning(change.old or value)]
+    if change.operation == "remove" or is_there or len(gone) != 1:
+        kept = tuple(each for each in items if each not in gone)
+        return nats_edit.remove_item(text, path, keys, gone.__contains__), kept
+    # a route keeps its scheme, user and password
+    start = re.match(r".*@|.*://", gone[0]) if change.key == _ROUTES else None
+    new = (start[0] if start else "") + value
+    return nats_edit.replace_item(text, path, keys, gone[0], new), tuple(new if it in gone else it for it in items)
 
 
 def _must_be_right(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, ...], wanted: _Wanted) -> None:
@@ -363,9 +400,9 @@ def _must_be_right(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, 
 
 def _copied_nats(step: Step, raw: bytes, keys: tuple[str, ...], files: _Files) -> bytes:
     """Copy a key from another node's nats.config. Paths in that node's directory are mapped to this node's."""
-    path, origin, text = step["path"], step["from"], raw.decode()
+    path, origin, text = step["path"], step["from"], _text(raw)
     there, here = (posixpath.dirname(split_location(each)[1]) for each in (origin, path))
-    theirs = (files[origin] or b"").decode()
+    theirs = _text(files[origin] or b"")
     if there != here:
         theirs = theirs.replace(f"{there}/", f"{here}/")
     old, source = _parsed(raw, path, files), _parsed(theirs.encode(), origin, files)
@@ -380,21 +417,25 @@ def _copied_nats(step: Step, raw: bytes, keys: tuple[str, ...], files: _Files) -
     )
     new = _parsed(changed.encode(), path, files)
     _must_be_right(old, new, keys, lambda _, after: nats_edit.is_same(after, value))
-    _must_have_own_files(new, path, source, files)
+    had, store, other = (nats_edit.value_at(each, ("jetstream", "store_dir")) for each in (old, new, source))
+    is_shared = split_location(origin)[0] == split_location(path)[0] and nats_edit.is_same(store, other)
+    if is_shared and store is not None and str(scalar(store)).startswith("/"):
+        raise nats_edit.EditError("both nodes would use the same store directory")
+    if had is not None and not nats_edit.is_same(had, store):
+        raise nats_edit.EditError("the node would get another store directory")
+    _must_have_own_files(old, new, path, files)
     return changed.encode()
 
 
-def _must_have_own_files(new: nats_config.Map, path: str, source: nats_config.Map, files: _Files) -> None:
-    """Raise ``EditError`` if two nodes would share a store, or if a certificate file is missing."""
+def _must_have_own_files(old: nats_config.Map, new: nats_config.Map, path: str, files: _Files) -> None:
+    """Raise ``EditError`` if a certificate file that the edit adds is missing."""
     host, path = split_location(path)
-    store = nats_edit.value_at(new, ("jetstream", "store_dir"))
-    place = store.value if isinstance(store, nats_config.Scalar) else ""
-    if str(place).startswith("/") and nats_edit.is_same(store, nats_edit.value_at(source, ("jetstream", "store_dir"))):
-        raise nats_edit.EditError("both nodes would use the same store directory")
     for keys in (("tls",), ("cluster", "tls"), ("websocket", "tls")):
         for name in _FILES:
             file = nats_edit.value_at(new, (*keys, name))
-            if not isinstance(file, nats_config.Scalar):
+            if not isinstance(file, nats_config.Scalar) or nats_edit.is_same(
+                file, nats_edit.value_at(old, (*keys, name))
+            ):
                 continue
             if files[f"{host}{posixpath.join(posixpath.dirname(path), str(file.value))}"] is None:
                 raise nats_edit.EditError(f"{file.value} does not exist: install a certificate for this node first")
@@ -436,19 +477,6 @@ def _parsed(raw: bytes, location: str, files: _Files) -> nats_config.Map:
 _Wanted = Callable[[nats_config.Value | None, nats_config.Value | None], bool]
 
 
-def _wanted(operation: str, value: str | int) -> _Wanted:
-    def wanted(before: nats_config.Value | None, after: nats_config.Value | None) -> bool:
-        old, new = nats_edit.texts(before), nats_edit.texts(after)
-        if operation == "add":
-            return new == (value, *old)
-        if operation == "remove":
-            gone = [each for each in old if route_address(each) == route_address(str(value))]
-            return len(gone) == 1 and new == tuple(each for each in old if each not in gone)
-        return isinstance(after, nats_config.Scalar) and after.value == value
-
-    return wanted
-
-
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
     path, kept = step["path"], str(before["kept"])
     current, old = await action_io.read(path), await action_io.read(kept)
@@ -467,18 +495,18 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
 
 
 set_key = Action(
-    name="config.set",
+    name=SET,
     title="Change one key of a configuration file",
-    plan=partial(_plan, "config.set"),
+    plan=partial(_plan, SET),
     apply=_apply,
     undo=_undo,
     needs_quorum=False,
 )
 
 copy_identity = Action(
-    name=_COPY_IDENTITY,
-    title="Copy the preloaded accounts of another node",
-    plan=partial(_plan, _COPY_IDENTITY),
+    name=COPY_IDENTITY,
+    title="Copy the operator JWT or the preloaded accounts of another node",
+    plan=partial(_plan, COPY_IDENTITY),
     apply=_apply,
     undo=_undo,
     needs_quorum=False,

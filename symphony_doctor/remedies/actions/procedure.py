@@ -47,7 +47,7 @@ from symphony_doctor.steps.render import tar_members
 _Executable: TypeAlias = (
     Stop | Start | Restart | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait | Pause
 )
-_EDITS: Final = frozenset({"set", "add", "remove"})
+_EDITS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
 _IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:streams|_js_))(?:/|$)")
 _NO_VERSION: Final = (
     f"no server responds, so the NATS version is unknown. {ONLY_TESTED}. If the log shows one of these, run the "

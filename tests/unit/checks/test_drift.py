@@ -279,7 +279,7 @@ def test_cf009_fault_certificates_on_one_node_only(tmp_path: Path) -> None:
     ]  # fmt: skip
     assert first.evidence[0].where.endswith("node1/nats.config")
     assert "node2/nats.config:" in first.evidence[1].where
-    assert first.remedies[0].action is None
+    assert first.remedies[0].is_choice
 
 
 def test_cf009_folds_under_the_pitfall_in_the_same_key_alone(tmp_path: Path) -> None:
@@ -352,7 +352,7 @@ def test_a_key_that_most_nodes_do_not_set_is_removed(tmp_path: Path) -> None:
         "nats.config/mqtt.max_ack_pending": f"remove the mqtt block{end}",
     }
     (remedy,) = only("CF008", cluster).remedies
-    assert (remedy.title, remedy.action) == (f"Edit symphony.config on node3: remove the extra block{end}", None)
+    assert (remedy.title, remedy.is_choice) == (f"Edit symphony.config on node3: remove the extra block{end}", True)
 
 
 def test_a_key_that_is_missing_is_copied(tmp_path: Path) -> None:

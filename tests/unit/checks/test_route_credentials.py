@@ -58,8 +58,10 @@ def test_rt008_fault_changed_on_one_node(tmp_path: Path) -> None:
     assert finding.title == "node3 uses a different user or password for routes"
     assert finding.remedies[0].title.startswith("Edit nats.config on node3: set cluster.authorization")
     assert "those of node1" in finding.remedies[0].title
-    # the line does not name one of the two places alone
-    assert finding.remedies[0].lines[0] == f"# Edit {tmp_path}/node3/nats.config"
+    assert finding.remedies[0].lines[:2] == (
+        f"# Edit {tmp_path}/node3/nats.config: set cluster.authorization to the value of node1",
+        f"# Edit {tmp_path}/node3/nats.config: set the user and password in cluster.routes to those of node1",
+    )
 
 
 def test_rt008_fault_missing_on_one_node(tmp_path: Path) -> None:
