@@ -118,7 +118,7 @@ def _offering(found: ReportedFinding, action: str | None, command: tuple[str, ..
 
 def _refused(remedy: Remedy, reason: str) -> Remedy:
     """Add the planner's reason to a remedy that has no way by hand."""
-    if remedy.commands or not (remedy.action or remedy.needs_system_account):
+    if remedy.commands or reason in remedy.title or not (remedy.action or remedy.needs_system_account):
         return remedy
     return replace(remedy, title=f"{remedy.title}. The doctor cannot do this yet: {reason}")
 

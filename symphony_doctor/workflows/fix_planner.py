@@ -121,6 +121,8 @@ class Planner:
             return replace(whole, key=key, permits=whole.permits | {Permit.SYSTEM_KEY})
         less = self._plan(name, report, permits - {Permit.SYSTEM_KEY}, roots, tried)
         left = whole.repaired - less.repaired
+        # the other refusals have causes that the access would not remove
+        less = replace(less, plan=replace(less.plan, declined=whole.plan.declined))
         return declining(less, (each for each in report.roots if each.id in left), key.reason)
 
     @cached_property

@@ -121,3 +121,18 @@ def test_the_finding_of_a_third_party_counts_at_once() -> None:
     other = replace(built_in, code="XY001", function=lambda cluster: [*built_in(cluster)])
     assert alarms(diagnose(DOWN, checks=(other,))[0]) == ["XY001"]
     assert alarms(diagnose(DOWN, HEALTHY, HEALTHY, checks=(built_in, other))[0]) == ["XY001"]
+
+
+@pytest.mark.parametrize("salt", ["", "5a17"])
+def test_the_second_sample_reads_the_accounts_if_its_login_depends_on_them(salt: str, monkeypatch) -> None:
+    requests = []
+
+    async def gather(request: Request, *_: object) -> Snapshot:
+        requests.append(request)
+        return sample(DOWN)
+
+    monkeypatch.setattr("symphony_doctor.workflows.second_sample.gather", gather)
+    monkeypatch.setattr("symphony_doctor.workflows.second_sample.newest_token", lambda *_: mock.Mock(key_salt=salt))
+    checks = [each for each in installed_checks() if each.code == "QU002"]
+    virtual_time.run(diagnose_with_snapshot(REQUEST, checks, new_secrets(), confirms=True))
+    assert [each.read_data for each in requests] == [True, bool(salt)]

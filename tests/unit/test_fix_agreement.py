@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
-from symphony_doctor.changes.system_access import KeyPlan
 
+from symphony_doctor.changes.system_access import KeyPlan
 from symphony_doctor.model.action import Step
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import Plan, PlannedRestart, PlannedStep

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.lab import buckets
+from tests.support.program import lab_service
 from tests.support.servers import server_of
 from tests.untidy import audit, clients, commands, data, site, variants
 from tests.untidy.commands import Done
@@ -72,4 +74,24 @@ def test_undo_takes_the_whole_plan_back(tmp_path: Path, version: str, *, encrypt
             assert await audit.after_change(one) == []
 
     server = server_of(version)
+    asyncio.run(scenario())
+
+
+def test_fix_gets_its_own_access_and_loses_nothing(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3) as one:
+            command = commands.fix(one, "--system-key", "--service", lab_service(one.root))
+            at = command.index("--creds")
+            del command[at : at + 2]
+            # otherwise, each node can have data that only its memory holds, and then none may restart
+            async with one.lab.client("alice") as client:
+                config = one.records["alice", "KV_sessions"].config
+                config["num_replicas"] = 3
+                await buckets.request(client, "STREAM.UPDATE.KV_sessions", config)
+            assert await audit.audit(one) == []
+            async with clients.busy(one):
+                await _killed_and_repeated(one, command)
+            assert await audit.after_change(one) == []
+            assert await variants.single_replicas(one) - {("alice", "TASKS")} == data.UNFIT
+
     asyncio.run(scenario())
