@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -27,7 +27,13 @@ from symphony_doctor.model.keys import newest_token, system_account, trusted_sig
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.blind_restart import consent_to_restart, is_cut_off, lacking_files, restart_obstacle
+from symphony_doctor.safety.blind_restart import (
+    consent_to_restart,
+    is_cut_off,
+    lacking_files,
+    needs_pause,
+    restart_obstacle,
+)
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.recovery import server_id
 
@@ -35,6 +41,7 @@ _STARTS_WITHIN: Final = 15.0
 """Seconds for which a node is awaited right after its start. They begin again while it loads streams."""
 
 _KEY: Final = "Add a signing key to the system account, with the operator's seed. It stays until `fix undo`."
+_PAUSE: Final = "A peer is missing already, so writes can fail until the restart is over."
 
 
 class KeyFailed(DoctorError):  # noqa: N818 - named by what it is
@@ -49,6 +56,8 @@ class KeyPlan(Struct, frozen=True):
     node: str
     is_extra: bool
     lines: tuple[str, ...]
+    pauses: bool = False
+    """the restart costs a quorum, which needs the consent of ``--allow-pause``"""
     spreads: bool = True
     """false if the other nodes get the JWT in another way, as in a join"""
 
@@ -78,9 +87,16 @@ def _has_login(cluster: Cluster) -> bool:
 
 
 def plan_key(
-    cluster: Cluster, access: RepairAccess, shells: Mapping[str, NodeShell], restarting: Sequence[str] = ()
+    cluster: Cluster,
+    access: RepairAccess,
+    shells: Mapping[str, NodeShell],
+    restarting: Sequence[str] = (),
+    lost: Collection[str] | None = None,
 ) -> KeyPlan | Refusal:
-    """Choose the node for the key: the first of those that are ``restarting`` anyway, else the cheapest one."""
+    """Choose the node for the key: the first of those that are ``restarting`` anyway, else the cheapest one.
+
+    With ``lost``, the nodes that never return, the last resort is a plan that ``pauses``.
+    """
     try:
         system_key.seed_holder(access, cluster)
     except RepairRefused as error:
@@ -90,7 +106,7 @@ def plan_key(
     nodes = {each.name: each for each in cluster.nodes if each.name in shells and access.has_files(each.name)}
     flaws = {name: _flaw(cluster, node, shells[name]) for name, node in nodes.items()}
     if name := next((each for each in restarting if flaws.get(each) == ""), ""):
-        lines = (_KEY, f"{name} reads it at its next start, so it needs no further restart.")
+        lines: tuple[str, ...] = (_KEY, f"{name} reads it at its next start, so it needs no further restart.")
         return KeyPlan(name, is_extra=False, lines=lines)
     gate = Gate(cluster, is_preview=True)
 
@@ -104,6 +120,10 @@ def plan_key(
         if not (why := flaws[node.name] or restart_obstacle(gate, node, operation_for(node))):
             return KeyPlan(node.name, is_extra=True, lines=(_KEY, *_costs(gate, node, shells[node.name])))
         reasons.append(why)
+    for node in sorted(nodes.values(), key=cost) if lost is not None and needs_pause(cluster, lost) else ():
+        if node.is_up and not (flaws[node.name] or restart_obstacle(gate, node, Operation.RESTART, pauses=True)):
+            lines = (_KEY, *_costs(gate, node, shells[node.name]), _PAUSE)
+            return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
     step = "`symphony-doctor run` shows what to repair first"
     if others := unread_takers(cluster, access):
         step = f"With --ssh or --node, the doctor could use {join_names(others)}"
@@ -152,7 +172,7 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
         await addition.begin()
         if plan.is_extra:
             if plan.node in frame.key_starts:
-                await _restart(change, plan.node)
+                await _restart(change, plan)
             await addition.finish()
         yield
         await addition.finish()
@@ -160,14 +180,14 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
         frame.key_starts.pop(plan.node, None)
 
 
-async def _restart(change: Change, name: str) -> None:
-    frame = change.frame
+async def _restart(change: Change, plan: KeyPlan) -> None:
+    frame, name = change.frame, plan.node
     _, cluster = await frame.diagnose()
     node, shells = cluster.node(name) or Node(name), frame.shells
     if why := _flaw(cluster, node, shells[name]) if name in shells else f"{name} is unreachable":
         raise Outdated(why)
-    restarter, operation = Restarter(change, consent_to_restart(cluster, node)), operation_for(node)
-    is_up_enough = operation is Operation.START and not Gate(cluster).has_quorum
+    restarter, operation = Restarter(change, consent_to_restart(cluster, node, pauses=plan.pauses)), operation_for(node)
+    is_up_enough = not Gate(cluster).has_quorum
     async with frame.locks.held(others=[shells[name]]):
         before = await restarter.control(shells[name], operation)
         await restarter.recover(

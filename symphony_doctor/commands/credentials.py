@@ -48,13 +48,15 @@ def command(
     from symphony_doctor.formats.nats.jwt_make import credentials_file
     from symphony_doctor.formats.nats.seeds import make_user
     from symphony_doctor.sources.nats.own_users import READ_SUBJECTS, REPAIR_SUBJECTS
+    from symphony_doctor.workflows.access_step import diagnosis
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.credentials import find_signer
     from symphony_doctor.workflows.frames import open_frame
 
     path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
     _check_output(path, force=force)
-    signer = run_interruptible(find_signer(open_frame(request_of(target), options, load_checks(()).checks)))
+    frame = open_frame(request_of(target), options, load_checks(()).checks)
+    signer = run_interruptible(find_signer(frame))
     if signer is None:
         return 0
     now, lifetime = time.time(), expires or (_REPAIR_LASTS if repair else None)
@@ -67,6 +69,8 @@ def command(
         raise UsageError(f"cannot write {path}: {os_error_message(error)}") from None
     until = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
     click.echo(printable(f"Wrote {path}: system account, {'for repairs' if repair else 'read-only'}, {until}."))
+    if frame.locks.has_changed:
+        frame.dialogue.tell(f"Next: {diagnosis(frame)}")
     return 0
 
 

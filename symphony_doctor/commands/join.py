@@ -16,6 +16,7 @@ from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
+    ALLOW_PAUSE,
     DRY_RUN,
     SERVICE,
     SYSTEM_KEY,
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
     YES_DESTRUCTIVE.but(help="Confirm the loss that the plan names for stream NAME.", shell_complete=None),
     *ACCOUNT_ACCESS,
     SYSTEM_KEY,
+    ALLOW_PAUSE.but(help="With --replace, accept that writes pause during the restart for --system-key."),
     SERVICE,
 )
 @ACCESS
@@ -111,7 +113,7 @@ def command(
     if mode is Mode.JOIN and (not found or (found == [start.user] and has_unfinished_key(frame))):
         run_interruptible(read_nodes(start.shells, hosts))  # no restart for nodes that cannot be read
         try:
-            found = [run_interruptible(system_user_of(start.shells[0], frame))]
+            found = [run_interruptible(system_user_of(start.shells[0], frame, replaced))]
         except RepairRefused as error:
             raise UsageError(f"cannot read and compare all streams: {error}") from None
     # without --creds, --config-only and a dry run of nodes that are down need no server

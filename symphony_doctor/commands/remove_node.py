@@ -35,10 +35,10 @@ from symphony_doctor.errors import UsageError
     *ACCOUNT_ACCESS,
     SYSTEM_KEY,
     SERVICE,
+    ALLOW_PAUSE,
 )
-@ALLOW_PAUSE
 @JSON
-def command(target: Target, name: str, options: RepairOptions, allow_pause: bool, is_json: bool) -> int:
+def command(target: Target, name: str, options: RepairOptions, is_json: bool) -> int:
     """Remove NODE from the cluster without losing data.
 
     Streams and consumers with a single copy get more replicas first, or move to another node. Then NODE is stopped and
@@ -62,7 +62,7 @@ def command(target: Target, name: str, options: RepairOptions, allow_pause: bool
     if not request.network or request.bundles:
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
     frame = open_frame(request, options, load_checks((), request.judging).checks, is_json=is_json, needs_terminal=True)
-    result = run_interruptible(NodeRemoval(name, frame, Consent(pauses=allow_pause)).run())
+    result = run_interruptible(NodeRemoval(name, frame, Consent(pauses=options.allow_pause)).run())
     frame.dialogue.tell(result_text(result))
     if is_json:
         write_json(result_document(result), frame.dialogue.known)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import unlisted_accounts
+from symphony_doctor.model.quorum import has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.next_start import cannot_start
@@ -19,15 +22,26 @@ def is_blind(cluster: Cluster) -> bool:
     return bool(up) and not any(isinstance(node.jetstream, Seen) for node in up)
 
 
-def consent_to_restart(cluster: Cluster, node: Node) -> Consent:
+def needs_pause(cluster: Cluster, lost: Collection[str]) -> bool:
+    """Tell whether only peers that never return are missing. No wait helps then, and their removal needs the key."""
+    is_short = any(each.is_down for each in cluster.nodes) or quorum_of(cluster).size > cluster.size
+    is_sound = all(each.is_up and not is_cut_off(cluster, each) for each in cluster.nodes if each.name not in lost)
+    # a replica in memory starts empty, and its group can then need every peer to elect a leader
+    is_durable = all(each.config.is_file or each.config.num_replicas == 1 for each in cluster.streams)
+    return is_short and is_sound and is_durable and not has_gateways(cluster)
+
+
+def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent:
     """Return the costs that the plan of the key names. What only the system account can see is among them."""
     if cluster.size == 1:
         return Consent(planned=frozenset(Ground) - {Ground.QUORUM, Ground.VOLUME, Ground.NEXT_START})
+    if pauses:
+        return Consent(planned=frozenset({Ground.QUORUM, Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN}))
     # a stream or a consumer with one replica is away for seconds, and cannot be scaled without credentials
     return Consent(unknown=node.is_up, planned=frozenset({Ground.SINGLE_COPY}))
 
 
-def restart_obstacle(gate: Gate, node: Node, operation: Operation) -> str:
+def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bool = False) -> str:
     """Return why a node must not start or restart for the key alone; empty if it may."""
     name, cluster = node.name, gate.cluster
     stores = (meta_store(each) for each in cluster.nodes if each.is_up and not node.is_up)
@@ -38,7 +52,7 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation) -> str:
         return f"{name} cannot start with its present configuration"
     if is_cut_off(cluster, node):
         return f"{name} is cut off, so it could not pass the key on"
-    found = gate.without_consent((name,), operation, consent_to_restart(cluster, node))
+    found = gate.without_consent((name,), operation, consent_to_restart(cluster, node, pauses=pauses))
     return f"{name} must not {operation} now. {found[0].text}" if found else ""
 
 

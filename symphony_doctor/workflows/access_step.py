@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
 from symphony_doctor.changes.frame import Frame
-from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, lacks_system_account, plan_key, unread_takers
 from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.action import Refusal, RepairRefused
@@ -32,6 +31,11 @@ def ssh_option(frame: Frame) -> list[str]:
     """Return ``--ssh`` if that would reach more nodes."""
     is_partial = "--ssh" not in frame.request.options and any(each.directory is None for each in frame.cluster.nodes)
     return ["--ssh"] if is_partial and has_other_hosts(frame.cluster, frame.request) else []
+
+
+def diagnosis(frame: Frame) -> str:
+    """Return the command that diagnoses all nodes."""
+    return shell_line("symphony-doctor", "run", *frame.request.options, *ssh_option(frame))
 
 
 def with_ssh(frame: Frame, refusal: Refusal, options: Iterable[str] = ()) -> str:
@@ -63,26 +67,29 @@ async def get_system_account(
     then: str,
     accounts: Sequence[str],
     *,
-    shells: Mapping[str, NodeShell] | None = None,
+    lost: Sequence[str] = (),
     wanted: Sequence[str] = (),
     is_alone: bool = False,
 ) -> None:
     """Get the system account, if it is missing, for a command that cannot plan without it.
 
     The confirmation also covers the work that ``then`` describes, in some ``accounts``. An offered command gets the
-    ``wanted`` options. ``is_alone`` is for the primary of a join. Raises ``RepairRefused`` or ``DoctorError``.
+    ``wanted`` options. ``is_alone`` is for the primary of a join. The ``lost`` nodes never return.
+    Raises ``RepairRefused`` or ``DoctorError``.
     """
     cluster, options, dialogue = frame.cluster, frame.options, frame.dialogue
     if not lacks_system_account(cluster, frame.access):
         return
     needed = [] if options.system_key or dialogue.can_ask else ["--system-key"]
     needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(frame, accounts) else []
-    plan = plan_key(cluster, frame.access, frame.shells if shells is None else shells)
+    shells = {name: each for name, each in frame.shells.items() if name not in lost}
+    plan = plan_key(cluster, frame.access, shells, lost=lost or None)
     # the login works, so a timer goes on with it
     if plan is PUSH_ONLY and (needed or options.dry_run):
         return
     if isinstance(plan, Refusal):
         raise RepairRefused(plan.reason if is_alone else with_ssh(frame, plan, needed))
+    needed += ["--allow-pause"] if plan.pauses and not (options.allow_pause or dialogue.can_ask) else []
     # only a working meta group shows that the other nodes have the same identity
     if is_alone and not any(isinstance(each.streams, Seen) for each in cluster.listings):
         plan = replace(plan, spreads=False)

@@ -117,8 +117,9 @@ class Planner:
         whole = self._plan(name, report, permits, roots, tried)
         if not whole.needs_key:
             return whole
-        if isinstance(key := self._key(whole), KeyPlan):
-            return replace(whole, key=key, permits=whole.permits | {Permit.SYSTEM_KEY})
+        if isinstance(key := self._key(whole, permits), KeyPlan):
+            used = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
+            return replace(whole, key=key, permits=whole.permits | used)
         less = self._plan(name, report, permits - {Permit.SYSTEM_KEY}, roots, tried)
         left = whole.repaired - less.repaired
         # the other refusals have causes that the access would not remove
@@ -129,14 +130,15 @@ class Planner:
     def _can_get_system(self) -> bool:
         return self._lacks_system and self._access.uses_seeds and has_system_key(self.cluster, or_operator=True)
 
-    def _key(self, whole: WholePlan) -> KeyPlan | Refusal:
+    def _key(self, whole: WholePlan, permits: Collection[Permit]) -> KeyPlan | Refusal:
         """Plan the key for the first node that starts anyway."""
         stopped = (name for each in whole.plan.steps if each.id not in whole.waiting for name in each.step.stops)
         restarted = (each.node for each in whole.restarts if each.is_possible and not each.is_later)
         # the restart of such a node can be the very step that the system account must judge first
         faulty = {name for each in whole.undecided for name in each.finding.nodes}
         shells = {name: each for name, each in self._shells.items() if name not in faulty} or self._shells
-        return plan_key(self.cluster, self._access, shells, [it for it in (*stopped, *restarted) if it in shells])
+        lost = self._options.lost if Permit.ALLOW_PAUSE in permits else None
+        return plan_key(self.cluster, self._access, shells, [it for it in (*stopped, *restarted) if it in shells], lost)
 
     def _plan(
         self,

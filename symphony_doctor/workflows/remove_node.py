@@ -150,12 +150,11 @@ class NodeRemoval:
         frame, name, node = self._frame, self._name, find_node(self._cluster, self._name)
         if frame.shells and (refusal := early_obstacle(self._cluster, name)):
             raise NoEvidence(refusal.reason)
-        # the node that leaves is not started for the key
-        shells = {key: each for key, each in frame.shells.items() if node is None or node.is_up or key != node.name}
+        lost = [name] if node is None else [] if node.is_up else [node.name]
         then = f"Then give the data of {name} to the other nodes, remove {name}, and restart the others one at a time."
         accounts = [each.account for each in self._cluster.streams]
         try:
-            await get_system_account(frame, then, accounts, shells=shells, wanted=ssh_option(frame))
+            await get_system_account(frame, then, accounts, lost=lost, wanted=ssh_option(frame))
         except RepairRefused as error:
             raise NoEvidence(f"Cannot see all streams: {error}") from None
 

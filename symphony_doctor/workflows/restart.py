@@ -23,7 +23,7 @@ from symphony_doctor.join.text import wrapped
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation, confirmation, shell_line
+from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account, trusted_signers
 from symphony_doctor.model.words import first_few, plural
@@ -33,6 +33,7 @@ from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.safety.removal import TOLERANT
 from symphony_doctor.workflows.access_step import (
+    diagnosis,
     offer,
     ssh_option,
 )
@@ -200,9 +201,7 @@ class RollingRestart:
             costs = (_COSTS[each] for each in needed if each in _COSTS and not frame.dialogue.can_ask)
             return "\n".join((*costs, offer(frame, needed)))
         causes = "".join(f"{name} is {'cut off' if _is_up(cluster, name) else 'down'}. " for name in away)
-        return (
-            f"{causes}To find the cause, run:\n  {shell_line('symphony-doctor', 'run', *frame.request.options, *ssh)}"
-        )
+        return f"{causes}To find the cause, run:\n  {diagnosis(frame)}"
 
     async def _objections(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
         """Return all objections to each node now, so that a refusal comes before the first restart.

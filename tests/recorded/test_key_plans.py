@@ -1,0 +1,53 @@
+"""Which node gets the key of the system account, from what an operator without that account sees."""
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.changes.repair_access import repair_access_of, shells_of
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.system_access import lacks_system_account, plan_key
+from symphony_doctor.model.action import Refusal
+from tests.recorded.test_offers import Operator
+
+
+def planned(fault, view="symphony-seed-any-node", change=lambda cluster: cluster, **more):
+    operator = Operator(fault, view)
+    given = (operator.request, RepairOptions(), cluster := change(operator.cluster))
+    assert lacks_system_account(cluster, repair_access_of(*given))
+    return plan_key(cluster, repair_access_of(*given), shells_of(*given), **more)
+
+
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [("dead-node", "could use node2"), ("hung-node", "could use node2"), ("cluster-name", "node2 is cut off")],
+)
+def test_no_healthy_node_restarts_while_another_one_is_away(fault, cause):
+    assert cause in planned(fault, lost=()).reason
+
+
+def test_a_quorum_is_given_up_only_for_a_peer_that_never_returns():
+    assert isinstance(planned("ghost-peer"), Refusal)
+    assert planned("ghost-peer", lost=()).pauses
+    assert planned("dead-node", lost=("node2",)).pauses
+    assert not planned("r1-bucket", lost=()).pauses
+
+
+def test_no_quorum_is_given_up_with_replicas_in_memory():
+    def in_memory(cluster):
+        first = next(each for each in cluster.streams if each.config.num_replicas > 1)
+        config = replace(first.config, name="cache", storage="memory")
+        return replace(cluster, streams=(*cluster.streams, replace(first, config=config)))
+
+    assert isinstance(planned("ghost-peer", change=in_memory, lost=()), Refusal)
+
+
+@pytest.mark.parametrize("restarting", [(), ("node1", "node2")])
+def test_a_node_without_the_files_of_a_stream_never_gets_the_key(restarting):
+    def without_files(cluster):
+        first, *others = cluster.nodes
+        emptied = replace(first, stream_directories=replace(first.stream_directories, value=()))
+        return replace(cluster, nodes=(emptied, *others))
+
+    assert planned("config-drift", "symphony-seed-ssh", restarting=restarting).node == "node1"
+    key = planned("config-drift", "symphony-seed-ssh", without_files, restarting=restarting)
+    assert (key.node, key.is_extra) == ("node2", not restarting)
