@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Never
+from typing import TYPE_CHECKING, Any, Final, Never
 
 import click
 from msgspec import Struct
@@ -332,7 +332,13 @@ def diagnose(
     repair_options = replace(options, findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
     known, problems = new_secrets(), not_loaded(loaded)
-    run_checks = partial(diagnose_cluster, checks=checks, known=known, problems=problems)
+
+    def marked(report: Report) -> Report:
+        return replace(report, is_narrowed=len(report.results) < len(loaded.checks))
+
+    async def run_checks(request: Request, **options: Any) -> Report:  # noqa: ANN401 - passed on
+        return marked(await diagnose_cluster(request, checks, known, problems=problems, **options))
+
     if fix:
         from symphony_doctor.workflows.fix import diagnose_and_repair
         from symphony_doctor.workflows.frames import open_frame
@@ -343,7 +349,9 @@ def diagnose(
         done = run_interruptible(diagnose_and_repair(frame, checks, plugins, wait or 0.0, shown=shown))
         if done.shown is None and say_on_stdout and not reporting.verbose:
             reporting = replace(reporting, quiet=True)
-        return reporting.finish(done.report, known, has_failed_repair=done.has_failed, shown=done.shown)
+        return reporting.finish(
+            marked(done.report), known, has_failed_repair=done.has_failed, shown=done.shown and marked(done.shown)
+        )
     if watch:
         save = partial(reporting.write, known=known) if output else None
         repeat = partial(keep_watching, run_checks, request, known, every=watching.every, color=not reporting.no_color)

@@ -196,6 +196,14 @@ class Report(Struct, frozen=True):
     """the expiry of each JWT that has one"""
     pending_restart: tuple[str, ...] = ()
     """the arguments of the command that restarts the nodes which still run with files that a repair has replaced"""
+    lacks_access: bool = False
+    """the system account or the files of a running node were out of reach"""
+    next_reads_nodes: bool = False
+    """``next_command`` reads the files of further nodes, so it can lead to a repair by the doctor"""
+    credentials_command: tuple[str, ...] = ()
+    """the arguments of the command that gets the missing system account, if a node may restart for it now"""
+    is_narrowed: bool = False
+    """--select or --ignore has left out checks"""
 
     @property
     def applicable(self) -> tuple[CheckResult, ...]:

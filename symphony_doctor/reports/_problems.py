@@ -65,6 +65,10 @@ class Repair(Struct, frozen=True):
         """Return whether the way by hand is too long for the screen."""
         return self.length > _MOST_COMMANDS
 
+    def begins_with(self, command: str) -> bool:
+        """Return whether the first block of the way by hand is just this command."""
+        return any(each.lines == (command,) for each in self.blocks[:1])
+
 
 def _frame(blocks: tuple[Block, ...]) -> tuple[Block | str, ...]:
     return (*blocks[:-1], blocks[-1].text) if blocks else ()

@@ -12,7 +12,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import NodeState, Verified
 from symphony_doctor.model.probe import ProbeResults
@@ -28,6 +27,7 @@ from symphony_doctor.model.report import (
 )
 from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._coverage import access_words, counts
+from symphony_doctor.reports._next_steps import next_lines
 from symphony_doctor.reports._problems import Problem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, plural
 from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
@@ -96,6 +96,8 @@ _SOURCES: Final = {"files": "files", "nats": "NATS", "info": "INFO"}
 _LABELS: Final = {**_SOURCES, "http": "HTTP", "account": "STATZ"}
 """The UI ports are named where they answered; that they did not is said by the check about them."""
 
+_NARROWED: Final = "This covers only the selected checks, not the whole cluster"
+
 _OUTCOMES: Final = {
     "passed": Status.PASSED,
     "failed": Status.FAILED,
@@ -120,8 +122,8 @@ class Verdict(Struct, frozen=True):
     proven: bool
     has_skipped: bool = False
     """it counts skipped checks, which a verbose report lists"""
-    more: str = ""
-    """a sentence that ends with the command that would see the rest, or complete a repair"""
+    more: tuple[str, ...] = ()
+    """the next steps, in their order; a command ends its line"""
 
 
 def heading(report: Report) -> str:
@@ -143,11 +145,7 @@ def made_by(report: Report) -> str:
 def verdict(report: Report) -> Verdict:
     """Judge the run: never healthier than what was proven."""
     judged = _verdict(report)
-    if report.pending_restart:
-        return replace(judged, more=f"To complete the repair: {shell_line(*report.pending_restart)}")
-    return (
-        replace(judged, more=f"To see the rest: {shell_line(*report.next_command)}") if report.next_command else judged
-    )
+    return replace(judged, more=tuple(next_lines(report, is_healthy=judged.proven)))
 
 
 def earlier_words(report: Report) -> str:
@@ -197,18 +195,18 @@ def _verdict(report: Report) -> Verdict:
         return _verified_verdict(report, verified, doubts)
     checks = f"{plural(passed, 'check')} passed"
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
-    if doubts and (read := _seen_from(report)):
+    if doubts and not report.is_narrowed and (read := _seen_from(report)):
         where = f"from {listing(read, 3)}" if len(read) < len(report.nodes) else "without the system account"
         text = f"Healthy as seen {where}: {counts(report.applicable, 'check')}{notes}{muted_words(report)}"
         return Verdict(text, severity, proven=True, has_skipped=True)
     if doubts:
         # a node whose configuration is unknown may be down
-        start = "No problem found, but not everything was checked"
-        start = "The diagnosis is incomplete" if report.has_unread_config else start
+        start = "" if report.is_narrowed else "No problem found, but not everything was checked: "
+        start = "The diagnosis is incomplete: " if report.has_unread_config else start
         if (rest := counts(_needed(report), "check")) in doubts:
             checks, doubts = counts(report.applicable, "check"), [each for each in doubts if each != rest]
-        text = ". ".join([f"{start}: {checks}{muted_words(report)}", *doubts])
-        return Verdict(text, severity, proven=False, has_skipped=has_skipped)
+        text = ". ".join([f"{start}{checks}{muted_words(report)}", *doubts])
+        return Verdict(text, severity, proven=doubts == [_NARROWED] and not has_skipped, has_skipped=has_skipped)
     skipped = f", {idle} skipped" if idle else ""
     return Verdict(
         f"Healthy: {checks}{skipped}{notes}{muted_words(report)}", severity, proven=True, has_skipped=idle > 0
@@ -252,7 +250,8 @@ def access_problems(report: Report) -> tuple[str, ...]:
             if is_accepted and missing.reason in {*_REJECTED, Reason.NOT_SYSTEM_ACCOUNT}:
                 continue
             where = "" if missing.reason in _REJECTED else places.get((gap.node, missing.reason), missing.where)
-            text = f"{sentence(missing.reason, where, missing.detail, missing.name)}{_ACCESS[missing.reason]}"
+            text = sentence(missing.reason, where, missing.detail, missing.name)
+            text += "" if report.next_command and not report.next_reads_nodes else _ACCESS[missing.reason]
             named = nodes.setdefault(text, [])
             if gap.node not in named:
                 named.append(gap.node)
@@ -310,7 +309,7 @@ def one_line_verdict(report: Report) -> str:
     name = one_line(report.cluster_name) or "unnamed cluster"
     first = next((item for item in problems_of(report, verbose=True) if not item.is_note), None)
     about = f" - {first.code} {first.title}" if first else ""
-    more = f". {judged.more}" if judged.more and not first else ""
+    more = f". {judged.more[0]}" if judged.more and not first else ""
     return f"{name} ({plural(len(report.nodes), 'node')}): {judged.text}{about}{more}"
 
 
@@ -435,7 +434,7 @@ def _doubts(report: Report) -> list[str]:
         doubts.append(f"{plural(len(report.unseen), 'given source')} could not be used")
     if report.problems:
         doubts.append(f"{plural(len(report.problems), 'input')} could not be used")
-    return doubts
+    return [*doubts, _NARROWED] if report.is_narrowed else doubts
 
 
 def skipped_words(report: Report) -> str:

@@ -37,7 +37,7 @@ from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.surroundings import Access, Surroundings
 from symphony_doctor.workflows.gather import pause_or_stop
-from symphony_doctor.workflows.next_command import credentials_command, next_command
+from symphony_doctor.workflows.next_command import credentials_command, with_next_command
 from symphony_doctor.workflows.second_sample import Sampler
 
 _PAUSE = 1.0
@@ -67,7 +67,7 @@ def for_people(
     attempted: Collection[str] = (),
 ) -> Report:
     """Return the report with the command that sees more, and with the commands of `fix` that repair its findings."""
-    report = replace(report, next_command=next_command(report, cluster, request))
+    report = with_next_command(report, cluster, request)
     if request.bundles or not any(each.finding.remedies for each in report.roots):
         return report
     from symphony_doctor.workflows.fix_offers import with_fix_commands

@@ -111,9 +111,7 @@ async def diagnose_and_repair(
     report = whole = repair.for_people(report)
     has_failed = is_stopped or _has_failed(repair.outcomes, report) or bool(repair.restarts and report.pending_restart)
     if shown and not repair.has_changed:
-        diagnosis = (
-            report.next_command if "--ssh" in report.next_command[-1:] else ("symphony-doctor", "run", *request.options)
-        )
+        diagnosis = report.next_command if report.next_reads_nodes else ("symphony-doctor", "run", *request.options)
         tell(next_text(report, shell_line(*diagnosis)))
         return Repaired(report, None, has_failed)
     if len(shown) > len(chosen):

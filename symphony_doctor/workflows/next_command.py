@@ -2,38 +2,84 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Collection
 from itertools import pairwise
 
+from msgspec.structs import replace
+
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.model.keys import has_system_key
+from symphony_doctor.model.finding import Gap, Severity
+from symphony_doctor.model.keys import has_seed, has_system_key, operator_keys
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.report import Report
 from symphony_doctor.sources.request import Request
 
 _RUN = ("symphony-doctor", "run")
-_OF_LOAD_BALANCER = frozenset({"--url", "--load-balancer"})
+_OF_LOAD_BALANCER = ("--url", "--load-balancer")
 
 
-def next_command(report: Report, cluster: Cluster, request: Request) -> tuple[str, ...]:
-    """Return its arguments; nothing if no command helps. ``--ssh`` comes first: it changes nothing."""
+def with_next_command(report: Report, cluster: Cluster, request: Request) -> Report:
+    """Return the report with the command that sees more, if one can. Those that change nothing come first."""
     if request.bundles:
-        return ()
-    gaps = [gap for result in report.results if result.is_applicable for gap in result.gaps]
+        return report
+    gaps = [gap for result in report.applicable for gap in result.gaps]
     down = {node.name for node in cluster.nodes if node.is_down}
-    unread = {node.name for node in cluster.nodes if node.directory is None}
-    if unread & {gap.node for gap in gaps} and "--ssh" not in request.options and has_other_hosts(cluster, request):
-        names = request.verification.names if request.verification is not None else None
-        return (*(_RUN if names is None else ("symphony-doctor", "verify", *names)), *request.options, "--ssh")
-    is_lacking = any(gap.missing.reason is Reason.NO_CREDENTIALS and gap.node not in down for gap in gaps)
-    if not is_lacking or not request.network or report.has_unread_config:
+    reasons = {gap.missing.reason for gap in gaps if gap.node not in down and request.network}
+    reading = _to_read_nodes(gaps, cluster, request)
+    making = _to_add_key(report, cluster, request) if Reason.NO_CREDENTIALS in reasons else ()
+    command = reading or _to_log_in(report, reasons, cluster, request) or making
+    is_unread = any("files" not in node.sources and node.name not in down for node in report.nodes)
+    # a node that is down and not set up does not know its peers
+    is_alone = all(node.is_down and isinstance(node.nats_config, Missing) for node in cluster.nodes)
+    report = replace(
+        report, lacks_access=request.network and (Reason.NO_CREDENTIALS in reasons or is_unread or is_alone)
+    )
+    return replace(report, next_command=command, next_reads_nodes=bool(reading), credentials_command=making)
+
+
+def _to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
+    verification, reasons = request.verification, {gap.missing.reason for gap in gaps}
+    again = (*(_RUN if verification is None else ("symphony-doctor", "verify", *verification.names)), *request.options)
+    if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0:
+        return ("sudo", *again)
+    if "--ssh" in request.options:
+        return (*again, "--sudo") if Reason.REMOTE_PERMISSION_DENIED in reasons and "--sudo" not in again else ()
+    unread = {node.name for node in cluster.nodes if node.directory is None} & {gap.node for gap in gaps}
+    return (*again, "--ssh") if unread and has_other_hosts(cluster, request) else ()
+
+
+def _to_log_in(report: Report, reasons: set[Reason | None], cluster: Cluster, request: Request) -> tuple[str, ...]:
+    """Return a diagnosis without the option that keeps it from the seeds. Only without seeds does it need a file."""
+    if reasons.isdisjoint({Reason.NO_CREDENTIALS, Reason.CREDENTIALS_REFUSED}):
         return ()
-    if not request.uses_seeds and has_system_key(cluster, or_operator=False):
-        return (*_RUN, *(each for each in request.options if each != "--no-seeds"))
-    if making := credentials_command(cluster, request):
-        # it restarts a node
-        return making if report.is_healthy else ()
-    return (*_RUN, *request.options, "--creds", "FILE")
+    if has_system_key(cluster, or_operator=True):
+        is_rejected = Reason.CREDENTIALS_REFUSED in reasons and not any("nats" in x.sources for x in report.nodes)
+        options = tuple(x for x in _without(request.options, ("--creds",) * is_rejected) if x != "--no-seeds")
+        return (*_RUN, *options) if options != request.options else ()
+    # a symphony.config that could not be read, or one of several identities, can have the seeds
+    may_have_seeds = report.has_unread_config or has_seed(operator_keys(cluster), cluster)
+    return (
+        () if may_have_seeds or Reason.NO_CREDENTIALS not in reasons else (*_RUN, *request.options, "--creds", "FILE")
+    )
+
+
+def _to_add_key(report: Report, cluster: Cluster, request: Request) -> tuple[str, ...]:
+    """Return `credentials` if a node may restart for it. Errors come first: `fix` gets its own access."""
+    command = credentials_command(cluster, request)
+    if not command or report.is_interrupted or any(each.severity > Severity.WARNING for each in report.findings):
+        return ()
+    from symphony_doctor.safety.blind_restart import lacking_files, restart_obstacle
+    from symphony_doctor.safety.gate import Gate
+
+    gate = Gate(cluster, is_preview=True)
+    read = [node for node in cluster.nodes if isinstance(node.account_files, Seen)]
+    if all(lacking_files(cluster, node) or restart_obstacle(gate, node, Operation.RESTART) for node in read):
+        return ()
+    # with the same nodes it comes to the same result
+    return credentials_command(cluster, replace(request, is_named=True)) if len(read) > 1 else command
 
 
 def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
@@ -41,12 +87,16 @@ def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
     if not request.uses_seeds or request.bundles or not has_system_key(cluster, or_operator=True):
         return ()
     # nothing else is needed where the node of this machine has the seed
-    return ("symphony-doctor", "credentials", *(_to_reach_nodes(request.options) if request.is_named else ()))
+    return (
+        "symphony-doctor",
+        "credentials",
+        *(_without(request.options, _OF_LOAD_BALANCER) if request.is_named else ()),
+    )
 
 
-def _to_reach_nodes(options: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the options without those on the load balancer, which `credentials` does not have."""
-    return tuple(word for before, word in pairwise(("", *options)) if _OF_LOAD_BALANCER.isdisjoint((before, word)))
+def _without(options: tuple[str, ...], names: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the options without some that have a value."""
+    return tuple(word for before, word in pairwise(("", *options)) if before not in names and word not in names)
 
 
 def has_other_hosts(cluster: Cluster, request: Request) -> bool:

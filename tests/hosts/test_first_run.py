@@ -75,6 +75,8 @@ def test_a_healthy_cluster_takes_twelve_lines_and_ends_with_the_next_command(
     assert (done.status, len(lines)) == (0, 12), done.out
     assert max(map(len, lines)) <= 80
     assert lines[1].startswith("Access: system account" if has_system_seed else "Access: Symphony account")
+    if not has_system_seed:
+        assert lines.pop() == "Best run now, while the cluster is healthy: symphony-doctor credentials"
     assert lines[-2].startswith("Healthy as seen from node1: ")
     assert " passed on node1" in lines[-2]
     assert lines[-1] == "To see the rest: symphony-doctor run --ssh"
@@ -134,6 +136,9 @@ def test_hosts_that_ssh_cannot_read_are_an_access_problem_and_no_further_nodes(
     screen = " ".join(lab["node1"].doctor(f"run --timeout 30s --ssh {user}").out.split())
     assert words in screen.partition("ACCESS")[2]
     assert "No problem found" not in screen
+    assert screen.endswith(
+        "symphony-doctor run --ssh admin --sudo" if user == "admin" else "symphony-doctor credentials"
+    )
 
 
 @pytest.mark.parametrize("victim", ["node1", "node2"])

@@ -29,4 +29,4 @@ def test_a_night_with_an_outage(tmp_path: Path) -> None:
         assert "No log of node2, node3: use --ssh" in alone.out
         assert "node2 was killed; no writes for " in together.out
         assert (healthy.status, len(healthy.out.splitlines())) == (0, 13)
-        assert "; no writes for " in healthy.out.splitlines()[-3]
+        assert "; no writes for " in healthy.out.splitlines()[-4]

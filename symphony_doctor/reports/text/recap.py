@@ -6,6 +6,7 @@ from typing import Final
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
+from symphony_doctor.reports._next_steps import first_command
 from symphony_doctor.reports._problems import Problem, foremost, problems_of
 from symphony_doctor.reports._summary import access_problems
 from symphony_doctor.reports._words import plural
@@ -27,7 +28,7 @@ def add_recap(page: Page, report: Report, rows: int) -> None:
     problems.sort(key=lambda each: not each.code.startswith(DATA_AT_RISK))
     lines = [(each.severity, each.severity.word.upper(), _title(each), each.code) for each in problems]
     lines += [(Severity.ERROR, "ACCESS", text, "") for text in access_problems(report)]
-    remedy = _next_step(problems[0], page.width) if problems else Page(page.width)
+    remedy = _next_step(problems[0], report, page.width) if problems else Page(page.width)
     room = max(2, rows - remedy.rows() - 2)
     shown = lines if len(lines) <= room else lines[: room - 1]
     page.blank()
@@ -45,12 +46,17 @@ def _title(problem: Problem) -> str:
     return f"{len(problem.roots)} like: {problem.cases[0]}" if problem.cases else problem.title
 
 
-def _next_step(problem: Problem, width: int) -> Page:
+def _next_step(problem: Problem, report: Report, width: int) -> Page:
     """Return the first remedy of a problem. Its commands are whole or not there: a part could do harm."""
     repairs, _ = foremost(problem.repairs) if problem.has_many else (problem.repairs, 0)
     repair = next((each for each in repairs if each.is_first), None)
     head, commands = Page(width), Page(width)
     head.blank()
+    first = None if problem.code.startswith(DATA_AT_RISK) else first_command(report)
+    if first and report.next_reads_nodes and not (repair and repair.fix_commands):
+        head.wrap([("Next: ", "bold green"), (first[0], "")], hanging=2)
+        head.add(("  ", ""), (first[1], "cyan"))
+        return head
     if repair is None:
         head.wrap([("Next: ", "bold green"), (f"Read {problem.code} above", "")])
         return head

@@ -14,6 +14,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.reports._coverage import access_words
+from symphony_doctor.reports._next_steps import first_command
 from symphony_doctor.reports._problems import Problem, Repair, foremost, problems_of, related_words
 from symphony_doctor.reports._summary import (
     Line,
@@ -68,6 +69,7 @@ def to_screen(
 
 def _fill(page: _Page, report: Report, verbosity: int, changes: Sequence[str]) -> None:
     verbose = verbosity > 0
+    page.first_command = first_command(report)
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
     if words := access_words(report):
         page.wrap([(f"Access: {words}", "dim")], hanging=8)
@@ -121,11 +123,14 @@ def _add_end(page: _Page, report: Report, changes: Sequence[str], *, verbose: bo
         end.blank()
         for line in changes:
             end.add((cut(line, page.width), "dim"))
-    end.blank()
+    judged = verdict(report)
+    # a healthy report has 12 lines, also with two next steps
+    if len(judged.more) <= 1 or report.findings or changes or verbose:
+        end.blank()
     if words := earlier_words(report):
         hints = (hint for hint in _SEE_TIMELINE if cell_len(words + hint) <= page.width)
         end.add((cut(words, page.width) + next(hints, ""), "yellow"))
-    end.verdict(verdict(report), verbose=verbose)
+    end.verdict(judged, verbose=verbose)
     if page.first_problem is not None and page.rows(page.first_problem) + end.rows() > ROWS:
         add_recap(page, report, ROWS - end.rows())
     page.extend(end)
@@ -136,6 +141,8 @@ class _Page(Page):
 
     first_problem: int | None = None
     """the line in which the first problem begins"""
+    first_command: tuple[str, str] | None = None
+    """a sentence and a command, which no other command of the doctor may precede but an offered repair"""
 
     def begin_problem(self) -> None:
         """Add the empty line before a problem."""
@@ -147,8 +154,8 @@ class _Page(Page):
         hints = (" (-v lists them)", " (-v)") if judged.has_skipped and not verbose else ()
         fitting = (hint for hint in hints if cell_len(judged.text) + len(hint) < self.width)
         self.wrap([(f"{judged.text}{next(fitting, '')}.", _verdict_style(judged))])
-        if judged.more:
-            self.add((judged.more, "bold"))
+        for line in judged.more:
+            self.add((line, "bold"))
 
     def notices(self, lines: Iterable[Line]) -> None:
         """Add what is known besides the findings."""
@@ -214,9 +221,19 @@ class _Page(Page):
         elif problem.explained:
             self.wrap([("Related: ", "dim"), (related_words(problem.explained), "")], indent=2, hanging=2)
         repairs, left = foremost(problem.repairs) if problem.has_many and not verbose else (problem.repairs, 0)
+        if not problem.is_note:
+            self._lead_in(repairs)
         self._repairs(repairs, verbose=verbose)
         if left:
             self.wrap([(f"and the same for {plural(left, 'more finding')} (-v lists them)", "")], indent=2)
+
+    def _lead_in(self, repairs: Sequence[Repair]) -> None:
+        """Add ``first_command`` once, unless the first remedy begins with it or with an offer."""
+        first, self.first_command = self.first_command, None
+        if first and not any(each.fix_commands or each.begins_with(first[1]) for each in repairs[:1]):
+            self.blank()
+            self.wrap([(first[0], "bold")], indent=2)
+            self.add(("    ", ""), (first[1], "cyan"))
 
     def _evidence(self, evidence: Iterable[EvidenceEntry]) -> None:
         # "up: its server responds" is what was expected, too

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 _OFFER = re.compile(r"symphony-doctor (?!fix (?:undo|log))((?:run|fix|credentials|restart)\b[^`&\n]*)")
-_REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^Refused", re.MULTILINE)
+_REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ refused:", re.MULTILINE)
 _USAGE_ERROR = 2
 
 

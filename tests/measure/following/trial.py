@@ -110,7 +110,7 @@ def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
         if trial.is_instructed and not (command or "").startswith(("fix", "run --ssh")):
             command = None
         if command is None or changes(screen.command):
-            is_repaired = screen.command.startswith(("fix", "restart")) and not (screen.flaws or trial.is_instructed)
+            is_repaired = screen.command.startswith(("fix", "restart")) and not (screen.status == 1 or screen.flaws)
             trial.left = _left(lab, trial.fault, _SETTLES_WITHIN if is_repaired else 0)
             if not trial.left:
                 return

@@ -1,0 +1,63 @@
+"""What a report tells the operator to do next: at its end, and before the first way by hand."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from symphony_doctor.formats.printable import one_line
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.report import Report
+from symphony_doctor.reports._words import listing
+from symphony_doctor.reports.areas import down_nodes
+
+
+def next_lines(report: Report, *, is_healthy: bool) -> Iterator[str]:
+    """Yield the lines after the verdict."""
+    if report.pending_restart:
+        yield f"To complete the repair: {shell_line(*report.pending_restart)}"
+        return
+    making = report.credentials_command
+    if is_diagnosis := report.next_command not in {(), making}:
+        yield f"To see the rest: {shell_line(*report.next_command)}"
+    # a few checks do not show that this is a good time for a restart
+    if making and is_healthy and not report.is_narrowed:
+        yield f"Best run now, while the cluster is healthy: {shell_line(*making)}"
+    elif not is_diagnosis and report.lacks_access:
+        yield _without_diagnosis(report)
+
+
+def _without_diagnosis(report: Report) -> str:
+    """Return the next step of a partial report if no other diagnosis from here can see more."""
+    if offer := _first_offer(report):
+        return " ".join(offer)
+    if len(down_nodes(report)) == len(report.nodes):
+        return "To see the rest, run the doctor with --ssh on a node that is up."
+    if found := next((each for each in report.roots if each.severity > Severity.INFO), None):
+        return f"Next: Resolve {one_line(found.code)} as described above. Then diagnose again."
+    if report.is_narrowed:
+        return "To see the rest, diagnose without --select and --ignore."
+    if report.credentials_command:
+        return f"To see more, with one restart of a node: {shell_line(*report.credentials_command)}"
+    if unread := _unread(report):
+        return f"To see the rest, run the doctor as root on {unread}."
+    return "No node may restart now for the system account. A monitoring port shows more."
+
+
+def first_command(report: Report) -> tuple[str, str] | None:
+    """Return a sentence and a command that go before a way by hand: reading more nodes, else any offered repair."""
+    if report.next_reads_nodes:
+        words = f"First read {_unread(report) or 'all files'}. The doctor may then offer to do the repair:"
+        return words, shell_line(*report.next_command)
+    return _first_offer(report)
+
+
+def _first_offer(report: Report) -> tuple[str, str] | None:
+    problems = (each for each in report.roots if each.severity > Severity.INFO)
+    offers = ((each.code, it) for each in problems for it in each.finding.remedies if it.fix_arguments)
+    # a choice is offered only together with its explanation
+    return next(((f"To repair {one_line(code)}:", it.fix_command) for code, it in offers if not it.is_choice), None)
+
+
+def _unread(report: Report) -> str:
+    return listing([node.name for node in report.nodes if "files" not in node.sources], 3)
