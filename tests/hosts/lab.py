@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import compileall
 import contextlib
 import json
 import shutil
@@ -16,6 +17,7 @@ from typing import Any, ClassVar
 import pytest
 from msgspec.structs import replace
 
+import symphony_doctor.checks
 from symphony_doctor.lab import layout, processes
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.processes import Process
@@ -222,6 +224,9 @@ def lab_of_hosts(folder: Path, size: int = 3, *, tls: bool = False, monitoring: 
     """Boot hosts and start a filled cluster on them. Skips the test where that is not possible."""
     if why := why_impossible():
         pytest.skip(why)
+    # hosts cannot write bytecode, so each command there would compile the changed modules again
+    for package in (symphony_doctor, symphony_doctor.checks):
+        compileall.compile_dir(package.__path__[0], quiet=2)
     sshd.key(folder / "key")
     with hosts(size) as network, contextlib.ExitStack() as stack:
         kind: Any = type("HostLab", (HostLab,), {"network": network, "stack": stack, "has_monitoring": monitoring})
