@@ -17,7 +17,6 @@ from typing import Any, ClassVar
 import pytest
 from msgspec.structs import replace
 
-import symphony_doctor.checks
 from symphony_doctor.lab import layout, processes
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.processes import Process
@@ -25,6 +24,7 @@ from symphony_doctor.lab.state import NodeState
 from tests.support import sshd
 from tests.support.namespaces import OPERATOR, Hosts, hosts
 from tests.support.program import Done
+from tests.support.tools import ROOT
 
 from .machine import SERVICE_USER, Machine, booted, children, why_impossible
 
@@ -225,8 +225,8 @@ def lab_of_hosts(folder: Path, size: int = 3, *, tls: bool = False, monitoring: 
     if why := why_impossible():
         pytest.skip(why)
     # hosts cannot write bytecode, so each command there would compile the changed modules again
-    for package in (symphony_doctor, symphony_doctor.checks):
-        compileall.compile_dir(package.__path__[0], quiet=2)
+    for package in ("symphony_doctor", "checks"):
+        compileall.compile_dir(ROOT / package, quiet=2)
     sshd.key(folder / "key")
     with hosts(size) as network, contextlib.ExitStack() as stack:
         kind: Any = type("HostLab", (HostLab,), {"network": network, "stack": stack, "has_monitoring": monitoring})

@@ -17,6 +17,7 @@ def test_a_night_with_an_outage(tmp_path: Path) -> None:
     with lab_of_hosts(tmp_path) as lab, lab.following():
         lab["node2"].sh("systemctl kill --signal=KILL symphony; sleep 0.2; systemctl stop symphony")
         time.sleep(2)
+        assert lab["node1"].doctor("timeline").out.endswith("\nStill absent: node2.\n")
         lab["node3"].sh("systemctl stop symphony")
         time.sleep(25)
         for name in ("node2", "node3"):
