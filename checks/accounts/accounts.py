@@ -42,11 +42,12 @@ from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_find
 from ..common.deletions import partial_deletions
 from ..common.ongoing_complaints import duration
 from ..common.trust import account_flaw, account_issuers, is_trusted, partly_listed_keys, retired_keys
+from ..common.unread import read_first
 from ..common.wording import DIVIDED, account_words, listing, verb
-from ..remedies.commands import edit, option, push_account, push_commands, read_first
+from ..remedies.commands import edit, option, push_account, push_commands
 from ..remedies.paths import parent
 
-_ELSEWHERE = "They may have a valid JWT of the account"
+_ELSEWHERE = "whether a node has a valid JWT"
 
 
 @check(
@@ -113,6 +114,8 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
     # all JWTs of these accounts are invalid, as those of a discarded operator are
     refused = _files(cluster)[0].keys() - valid.keys()
     deleted = {each.token.subject for each in partial_deletions(cluster)}
+    stores = (node.store.value for node in cluster.nodes if isinstance(node.store, Seen))
+    deleted |= {each.subject for store in stores for each in store.deleted_accounts}.difference(*held.values())
     for account in every:
         # no node needs a JWT that every node refuses (AC003), and a push would undo a deletion (AC012)
         if account in refused or account in deleted:
@@ -144,7 +147,8 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
                 for node in sorted(held)
             ),
             # only a node that was not read can have the JWT
-            remedies=(read_first(cluster, _ELSEWHERE) if len(lacking) == len(held) else ()) or (push,),
+            remedies=(read_first(cluster, Kind.ACCOUNT_FILES, _ELSEWHERE) if len(lacking) == len(held) else ())
+            or (push,),
         )
 
 
@@ -347,7 +351,8 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             remedies=(push_account(good[1], account, good[0]),)
             if good
-            else read_first(cluster, _ELSEWHERE) or _without_valid(account, bad, has_data=has_data(account)),
+            else read_first(cluster, Kind.ACCOUNT_FILES, _ELSEWHERE)
+            or _without_valid(account, bad, has_data=has_data(account)),
             severity=None if good or has_data(account) else Severity.WARNING,
         )
 

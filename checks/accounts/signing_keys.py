@@ -22,13 +22,12 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import node_finding, node_of, require
 
 from ..common.trust import account_issuers, accounts_with_streams, partly_listed_keys, retired_keys
+from ..common.unread import find_out, unread
 from ..common.wording import DIVIDED, account_words, listing, short_key, verb
-from ..remedies.commands import READ_ALL, WAIT_UP, edit, push_commands, restart, restart_commands
+from ..remedies.commands import WAIT_UP, edit, push_commands, restart, restart_commands
 
 _MOST = 10
 """Accounts that are named one by one."""
-
-_COMPARE = Remedy("Compare with the other nodes first. They may have another operator, or valid JWTs", (READ_ALL,))
 
 
 @check(
@@ -61,8 +60,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
     for key, (lacking, listed) in partly_listed_keys(cluster).items():
         yield _partly_listed(cluster, key, lacking, listed[0])
     used = accounts_with_streams(cluster)
-    is_read = any(node.directory for node in cluster.nodes)
-    unread = is_read and any(node.is_up and node.directory is None for node in cluster.nodes)
+    unknown = unread(cluster, Kind.ACCOUNT_FILES)
     for key, accounts in retired_keys(cluster).items():
         holders = {
             node: (seen.where, len(held))
@@ -87,8 +85,8 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
                 )
                 for node, (where, count) in holders.items()
             ),
-            remedies=(_COMPARE,)
-            if unread
+            remedies=(find_out(cluster, unknown, "whether a node has another operator, or valid JWTs"),)
+            if unknown
             else (
                 Remedy(
                     "If the key was removed on purpose, reissue the accounts' JWTs with a listed key. Save each as "

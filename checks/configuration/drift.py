@@ -27,6 +27,7 @@ from symphony_doctor.api import (
 )
 
 from ..common.terminating import require_staying, terminating
+from ..common.unread import if_outvoted
 from ..common.wording import IDENTITY, Settings, comparable_secrets, listing
 from ..remedies.commands import configure, edit
 
@@ -70,7 +71,7 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from incomparable
     paths = {node: seen.where for node, seen in values.items()}
     for difference in differences(settings, ignore=lambda path: path == ("network", "uiport")):
-        yield _differs("symphony.config", difference, paths, _align("symphony.config", difference, settings))
+        yield _differs(cluster, "symphony.config", difference, paths, _align("symphony.config", difference, settings))
 
 
 # aliases, such as monitor_port and system, are read under the names that stand here
@@ -162,7 +163,7 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
         written = {shown for shown, where in difference.values.values() if where}
         if written == {_DEFAULTS.get(difference.path)}:
             continue
-        yield _differs("nats.config", difference, paths, _align("nats.config", difference, settings))
+        yield _differs(cluster, "nats.config", difference, paths, _align("nats.config", difference, settings))
     if len(values) < len(cluster.nodes):
         compared = frozenset(each.path for found in settings.values() for each in found)
         yield from _running_drift(cluster, compared)
@@ -179,7 +180,7 @@ def _running_drift(cluster: Cluster, compared: frozenset[tuple[str, ...]]) -> It
         key, odd = difference.key, difference.odd
         change = f"set {key} to {difference.usual}" if difference.model else f"set {key} to one value on all nodes"
         setting = SettingChange(key, "set", difference.usual) if difference.model else SettingChange(key)
-        yield _differs("nats.config", difference, {}, edit("nats.config", odd, change, setting=setting))
+        yield _differs(cluster, "nats.config", difference, {}, edit("nats.config", odd, change, setting=setting))
 
 
 _STORE_KEY = ("jetstream", "key")
@@ -198,8 +199,9 @@ def _differs_by_right(path: tuple[str, ...]) -> bool:
     return named or path in _PER_NODE_INNER or path in _OF_OTHER_CHECKS
 
 
-def _differs(file: str, difference: Difference, paths: Mapping[str, str], remedy: Remedy) -> Finding:
+def _differs(cluster: Cluster, file: str, difference: Difference, paths: Mapping[str, str], remedy: Remedy) -> Finding:
     key, odd = difference.key, difference.odd
+    kind = Kind.SYMPHONY_CONFIG if file == "symphony.config" else Kind.NATS_CONFIG if paths else Kind.SERVER
     may = "network.uiport" if file == "symphony.config" else "addresses, paths and the cluster block"
     return Finding(
         title=f"{key} in {file} differs on {listing(odd)}",
@@ -210,7 +212,7 @@ def _differs(file: str, difference: Difference, paths: Mapping[str, str], remedy
             EvidenceEntry(node, where or paths[node], difference.usual, shown)
             for node, (shown, where) in sorted(difference.values.items())
         ),
-        remedies=(remedy,),
+        remedies=if_outvoted(cluster, kind, odd, remedy),
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -25,6 +26,7 @@ from symphony_doctor.internal_api import node_finding, one_sample, require
 
 from ..common.streams import largest_reservations
 from ..common.terminating import require_staying
+from ..common.unread import find_out
 from ..common.wording import IDENTITY, differing, listing, size_setting
 from ..remedies.commands import copy_key, edit
 from ..remedies.settings import raise_limit
@@ -92,7 +94,7 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
         if odd := differing(groups(held, lambda size: size)):
             yield _unequal(limit, odd, held)
         if not blocks and (lower := _much_lower(live, at)):
-            yield _unequal(limit, lower[0], lower[1])
+            yield _unequal(limit, *lower) if len(lower[0]) < cluster.majority else _higher(cluster, limit, *lower)
     yield from small.values()
     yield from _above_disk(cluster, blocks)
 
@@ -125,6 +127,16 @@ def _above_disk(cluster: Cluster, blocks: dict[str, tuple[Seen[int | None], Seen
             ),
         ),
         severity=Severity.INFO,
+    )
+
+
+def _higher(cluster: Cluster, limit: str, lower: tuple[str, ...], sizes: _Sizes) -> Finding:
+    """Report the few servers with a much higher limit. It may be the default, which the others must not copy."""
+    nodes = tuple(sorted(sizes.keys() - lower))
+    return replace(
+        _unequal(limit, nodes, sizes),
+        evidence=_entries(limit, sizes, f"the same {limit} on all nodes"),
+        remedies=(find_out(cluster, nodes, f"whether {limit} is set"),),
     )
 
 

@@ -21,6 +21,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import timing
 
 from ..common.terminating import require_staying
+from ..common.unread import if_outvoted
 from ..common.wording import differing, listing
 from ..remedies.commands import configure
 
@@ -54,7 +55,7 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
         if (resolver := seen.value.resolver) is not None and resolver.kind == "full"
     }
     long = tuple(sorted(node for node, seen in intervals.items() if seen.value > most_seconds))
-    odd = differing(groups(intervals, float))
+    odd = differing(groups({node: seen for node, seen in intervals.items() if node not in long}, float))
     nodes = tuple(sorted({*long, *odd}))
     if not nodes:
         return
@@ -71,7 +72,7 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
             )
             for node, seen in sorted(intervals.items())
         ),
-        remedies=(_set_interval(nodes, others, most_seconds),),
+        remedies=if_outvoted(cluster, Kind.NATS_CONFIG, odd, _set_interval(nodes, others, most_seconds)),
     )
 
 

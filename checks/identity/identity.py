@@ -27,8 +27,8 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import items_of, node_finding, require
 
+from ..common.unread import find_out, if_outvoted, unread
 from ..common.wording import differing, listing, related_nodes, short_key, side_by_side, token_words, usual, verb
-from ..remedies.commands import READ_ALL
 from ..remedies.identities import group_to_keep, has_unknown_data, join_arguments, share_identity, source_of, weight
 
 _WIZARD = Because("ID004", Same.NODES)
@@ -78,7 +78,7 @@ def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", "operator"),
         nodes=odd,
         evidence=side_by_side(values, shown, usual(grouped, shown)),
-        remedies=(share_identity(cluster, kept, others),),
+        remedies=if_outvoted(cluster, Kind.OPERATOR, odd, share_identity(cluster, kept, others)),
     )
 
 
@@ -124,7 +124,7 @@ def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", "system_account"),
         nodes=odd,
         evidence=side_by_side(values, shown, usual(grouped, shown)),
-        remedies=(share_identity(cluster, kept, others),),
+        remedies=if_outvoted(cluster, Kind.SYSTEM_ACCOUNT, odd, share_identity(cluster, kept, others)),
     )
 
 
@@ -184,7 +184,7 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
             )
             for node in sorted(identities)
         ),
-        remedies=(share_identity(cluster, kept, odd), *_join(cluster, model)),
+        remedies=if_outvoted(cluster, Kind.OPERATOR, odd, share_identity(cluster, kept, odd), *_join(cluster, model)),
     )
 
 
@@ -233,7 +233,11 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
             EvidenceEntry(name, each.where, "the same access", _REJECTIONS[each.reason])
             for name, each in rejected.items()
         ),
-        remedies=(Remedy("Compare the identities of all nodes. The one to keep depends on their data", (READ_ALL,)),),
+        remedies=(
+            find_out(cluster, names, "which identity has the data")
+            if (names := unread(cluster, Kind.NATS_CONFIG))
+            else Remedy("Compare the identities of all nodes. The one to keep depends on their data", ()),
+        ),
     )
 
 
@@ -261,6 +265,8 @@ def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
 
 def _why_kept(cluster: Cluster, kept: tuple[str, ...], odd: tuple[str, ...], model: str) -> str:
     unknown = has_unknown_data(cluster, (*kept, *odd))
+    if not unknown and len(kept) < cluster.majority:
+        unknown = unread(cluster, Kind.OPERATOR)
     if unknown:
         return (
             f"The doctor could not read the data of {listing(unknown)}. Do not replace an identity before you know it."

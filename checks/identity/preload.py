@@ -19,6 +19,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import require
 
+from ..common.unread import if_outvoted
 from ..common.wording import DIVIDED, differing, listing, model_of, short_key, side_by_side, token_words, usual
 from ..remedies.commands import copy_key
 
@@ -63,7 +64,7 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", "resolver_preload"),
         nodes=odd,
         evidence=side_by_side(values, shown, usual(grouped, shown)),
-        remedies=(copy_key(odd, change, key="resolver_preload", model=model),),
+        remedies=if_outvoted(cluster, Kind.PRELOAD, odd, copy_key(odd, change, key="resolver_preload", model=model)),
     )
 
 

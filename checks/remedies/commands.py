@@ -197,14 +197,6 @@ def copy_key(nodes: Iterable[str], change: str, *, key: str, model: str | None) 
 READ_ALL = Doctor("run", ("--ssh",))
 """Where the right repair depends on nodes whose files were not read."""
 
-
-def read_first(cluster: Cluster, why: str) -> tuple[Remedy, ...]:
-    """Return the remedy that reads the files of the other running nodes; nothing if all or none were given."""
-    unread = [node.name for node in cluster.nodes if node.directory is None and not node.is_down]
-    is_partial = unread and any(node.directory for node in cluster.nodes)
-    return (Remedy(f"Read the files of {listing(unread)} first. {why}", (READ_ALL,)),) if is_partial else ()
-
-
 CHECK_CONFIGURATION = Run(("symphony-doctor", "run", "--offline", "--select", "CF001"))
 """Parses the configuration files as the server does. Symphony has no such command."""
 

@@ -22,6 +22,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import by_key, gaps_of, items_of, node_of
 
+from ..common.unread import find_out, unread
 from ..common.wording import listing, verb
 from ..remedies.commands import PREPARED_START, STOP, WAIT, open_file
 from ..remedies.procedures import step
@@ -63,10 +64,13 @@ def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     addresses = sorted({route.address for _, route in configured})
     nodes = tuple(dict.fromkeys(name for name, _ in configured))
     joined = tuple(sorted({name for server in foreign for name in server.routed_by}))
+    suspects = () if configured else unread(cluster, Kind.CONFIGURED_ROUTES)
     yield Finding(
         title=(
             f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to another cluster: {listing(addresses)}"
             if configured
+            else f"A route joins this cluster to another one: {listing(names)}"
+            if suspects
             else f"Another cluster has a route to this one: {listing(names)}"
         ),
         detail=(
@@ -84,7 +88,11 @@ def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
                 for server in foreign
             ),
         ),
-        remedies=(_separate(cluster, configured, names),),
+        remedies=(
+            find_out(cluster, suspects, "which side has the route")
+            if suspects
+            else _separate(cluster, configured, names),
+        ),
     )
 
 

@@ -28,6 +28,7 @@ from symphony_doctor.internal_api import is_refused_login, require
 
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
 from ..common.route_targets import are_connected, is_connected, nodes_apart
+from ..common.unread import find_out, if_outvoted, unread
 from ..common.wording import comparable_secrets, differing, listing, model_of, verb
 from ..remedies.commands import edit
 
@@ -98,7 +99,7 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
                 ),
                 *refused,
             ),
-            remedies=(_share_credentials(odd, model),),
+            remedies=if_outvoted(cluster, Kind.NATS_CONFIG, odd, _share_credentials(odd, model)),
         )
         return
     if len(settings) < len(cluster.nodes):
@@ -114,14 +115,14 @@ def _logged(cluster: Cluster) -> Iterator[Finding]:
     if not apart:
         return
     alone = tuple(node.name for node in cluster.nodes if node.name in apart and not is_connected(cluster, node))
-    nodes = alone or apart
+    nodes, names = alone or apart, unread(cluster, Kind.NATS_CONFIG)
     yield Finding(
         title=f"The user or password for the routes of {listing(nodes)} is refused",
-        detail=f"The log of {listing(logging)} reports failed logins. Use --ssh to compare the files.",
+        detail=f"The log of {listing(logging)} reports failed logins.",
         subject=Subject("cluster", "cluster.authorization"),
         nodes=nodes,
         evidence=tuple(each.entry("accepted routes") for each in refused),
-        remedies=(_share_credentials(nodes, None),),
+        remedies=(find_out(cluster, names, "which node must change") if names else _share_credentials(nodes, None),),
     )
 
 

@@ -44,8 +44,9 @@ from ..common.route_targets import (
     is_open,
     wrong_routes,
 )
+from ..common.unread import read_first
 from ..common.wording import DOWN, listing, related_nodes, verb
-from ..remedies.commands import configure, edit, probe_address, read_first, restart
+from ..remedies.commands import configure, edit, probe_address, restart
 from ..remedies.routes import correct_route
 from ..remedies.starting import bring_up
 
@@ -298,6 +299,8 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
         targets = routes[0][1].targets
         listing_nodes = tuple(name for name, _, _ in routes)
         down = bool(targets) and all(node_of(cluster, target).is_down for target in targets)
+        # the same route may fail on the nodes that were not read
+        suspects = targets if len(values) < cluster.size else ()
         whose = " or ".join(targets) or "an unknown node"
         yield Finding(
             title=(
@@ -307,7 +310,7 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             detail=f"{routes[0][2].why}. {listing(listing_nodes)} {verb(len(routes), 'has', 'have')} this route.",
             subject=Subject("route", address),
-            nodes=targets if targets and (down or len(routes) > 1) else listing_nodes,
+            nodes=targets if targets and (down or len(routes) > 1) else (*listing_nodes, *suspects),
             evidence=tuple(
                 EvidenceEntry(name, route.where, "a reachable route port", probe.why) for name, route, probe in routes
             ),
@@ -377,7 +380,7 @@ def _probe_or_correct(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str
     )
     if correction := correct_route(cluster, route, nodes):
         return correction, inspection
-    first = read_first(cluster, "They may show the right address")
+    first = read_first(cluster, Kind.NATS_CONFIG, "the right address")
     return *first, replace(inspection, title=f"{inspection.title}. A firewall may block it")
 
 

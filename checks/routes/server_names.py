@@ -24,8 +24,9 @@ from symphony_doctor.internal_api import is_absent, items_of, node_finding, node
 
 from ..common.former_names import former_name
 from ..common.route_targets import host_of
+from ..common.unread import read_first
 from ..common.wording import listing
-from ..remedies.commands import configure, edit, read_first, restart
+from ..remedies.commands import configure, edit, restart
 
 
 @check("RT004", name="server-name", severity=Severity.ERROR, needs=(Kind.SERVER_NAME,), repairs_start=True)
@@ -85,7 +86,7 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
     renamed = _renamed(cluster, name, nodes)
     if len(renamed) == 1:
         return _name_server(cluster, renamed[0])
-    if first := read_first(cluster, f"They show which node had the name {name} first"):
+    if first := read_first(cluster, Kind.STORE, f"which node had the name {name} first"):
         return first[0]
     empty = [each for each in nodes if (node := cluster.node(each)) is not None and _holds_nothing(node)]
     if empty:

@@ -42,6 +42,7 @@ from ..common.handshakes import handshake_cause
 from ..common.ongoing_complaints import complaints_of_missing_routes
 from ..common.route_targets import host_of, is_connected, nodes_apart
 from ..common.trust import renew, validity
+from ..common.unread import find_out
 from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit
 
@@ -268,23 +269,24 @@ def _wrong_host(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
     for address, found in sorted(refused.items()):
         _, first, certificate = found[0]
         dialling = tuple(sorted(node for node, _, _ in found))
-        targets = first.targets
+        targets, owner = first.targets, " or ".join(first.targets)
         names = listing(certificate.names or ()) or "no host name"
         # a node without any route is affected too; its own certificate is not seen if the others were not read
         alone = [each.name for each in cluster.nodes if each.name in dialling and _has_no_route(each)]
         unread = all(isinstance(each.configured_routes, Missing) for each in cluster.nodes if each.name in targets)
         yield Finding(
-            title=f"The certificate of {listing(targets)} is not valid for {host_of(address)}, the host in its route",
+            title=f"The certificate of {owner} is not valid for {host_of(address)}, the host in its route",
             detail=f"It is valid for {names}. {listing(dialling)} {verb(len(dialling), 'refuses', 'refuse')} it and "
-            f"cannot connect to {address}."
-            + ("" if alone else f" {listing(targets)} can still connect to the other nodes."),
+            f"cannot connect to {address}." + ("" if alone else f" {owner} can still connect to the other nodes."),
             subject=Subject("route", address),
             nodes=(*targets, *(alone if unread else ())),
             evidence=tuple(
                 EvidenceEntry(node, route.where, f"a certificate valid for {host_of(address)}", f"{address}: {names}")
                 for node, route, _ in found
             ),
-            remedies=(
+            remedies=(find_out(cluster, targets, f"which node is at {address}"),)
+            if unread and len(targets) > 1
+            else (
                 Remedy(
                     f"Reissue the certificate of {listing(targets)} with {host_of(address)} in its alternative names, "
                     "and restart Symphony there",
@@ -322,7 +324,7 @@ def _presented(cluster: Cluster, routes: _Routes) -> Iterator[tuple[str, str, Ce
         if cluster.size > 1 and node.is_up and not is_connected(cluster, node) and not any(e.live for e in entries):
             yield from ((node.name, e.where, e.certificate.value) for e in entries if isinstance(e.certificate, Seen))
     for _, route, certificate in _shown(routes):
-        yield from ((target, route.address, certificate) for target in route.targets)
+        yield from ((target, route.address, certificate) for target in route.targets if len(route.targets) == 1)
 
 
 def _out_of_time(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:

@@ -39,7 +39,7 @@ from symphony_doctor.api import (
     will_be_clustered,
 )
 from symphony_doctor.internal_api import (
-    gaps_in,
+    gaps_of,
     held_by,
     items_of,
     meta_leader,
@@ -52,6 +52,7 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.streams import logged_stream
+from ..common.unread import find_out, unread
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.backups import adopt, back_up_and_restore
 from ..remedies.commands import PREPARED_START
@@ -103,7 +104,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists the streams, and they have replicas on all nodes.
     """
-    yield from _gaps(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
+    yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
     prediction = Prediction(cluster)
     at_risk = prediction.unassigned
     if not at_risk:
@@ -118,7 +119,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
     kept, foreign = kept_and_foreign(cluster)
     is_choice = not {*names}.isdisjoint(kept) and not {*names}.isdisjoint(foreign)
-    yield Finding(
+    finding = Finding(
         title=f"{plural(len(streams), 'stream')} on {listing(names)} will be deleted: the meta group does not know "
         f"{verb(len(streams), 'it', 'them')}",
         detail=f"The {verb(len(names), 'server', 'servers')} will delete {_names(streams)} {when}. "
@@ -141,6 +142,29 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies=_saved(cluster, names, streams, kept, foreign),
         decision=choice_of_data(cluster, names) if is_choice else "",
     )
+    if witnesses := _unread_witnesses(cluster, names, streams):
+        finding = replace(
+            finding,
+            title=f"{plural(len(streams), 'stream')} on {listing(names)} may be deleted at the next start",
+            detail=f"The state of the meta group that was read lacks {_names(streams)}. "
+            f"Do not start or restart {listing(names)} yet.",
+            remedies=(find_out(cluster, witnesses, "whether the streams are at risk"),),
+        )
+    yield finding
+
+
+def _unread_witnesses(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> tuple[str, ...]:
+    """Return the unread nodes that could show that unassigned streams are safe."""
+    if any(meta_leader(node_of(cluster, name)) for name in names):
+        return ()
+    metas = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
+    has_assignments = any(isinstance(each, Seen) and each.value.assignments for each in metas)
+    # only a meta group creates replicated streams, and the other nodes may still have it
+    if stored_replicas(cluster.nodes).keys() & streams and not has_assignments:
+        return unread(cluster, Kind.STORE)
+    # a server keeps the streams of an account that it does not know
+    is_known = any(cluster.account(key.account) for key in streams)
+    return () if is_known else tuple(name for name in unread(cluster, Kind.ACCOUNTS) if name in names)
 
 
 def _saved(
@@ -209,7 +233,7 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows a leader and all streams.
     """
-    yield from _gaps(cluster, Kind.STORE, Kind.RUNNING)
+    yield from gaps_of(cluster, Kind.STORE, Kind.RUNNING)
     prediction = Prediction(cluster)
     yield from _outvoted(cluster, prediction)
     if prediction.maybe_outvoted:
@@ -306,7 +330,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
 
     Verify: `nats stream info STREAM` shows replicas on other nodes.
     """
-    yield from _gaps(cluster, Kind.STREAMS, Kind.RUNNING)
+    yield from gaps_of(cluster, Kind.STREAMS, Kind.RUNNING)
     prediction = Prediction(cluster)
     if prediction.is_whole:
         return
@@ -317,15 +341,21 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
         if former.keys() >= {*holders} and there.isdisjoint(streams):
             deleted += streams
             continue
+        # a disk may have been replaced; and where one server was renamed, the others may have been too
+        unknown = [name for name in unread(cluster, Kind.STORE) if name in holders or former.keys() & holders]
+        state = f"{verb(len(streams), 'is', 'are')} placed" if unknown else verb(len(streams), "exists", "exist")
         yield Finding(
-            title=f"{plural(len(streams), 'stream')} {verb(len(streams), 'exists', 'exist')} only on "
-            f"{listing(holders)}",
+            title=f"{plural(len(streams), 'stream')} {state} only on {listing(holders)}",
             detail=f"Do not replace, rename or remove {listing(holders)}: "
             f"{_names(tuple(sorted(streams)))} would be lost.",
             subject=Subject("node", ", ".join(holders)),
-            nodes=holders,
+            nodes=tuple(former[name][0] if unknown and name in former else name for name in holders),
             evidence=_evidence(holders[0], "the state of the meta group", "a copy on a running node", tuple(streams)),
-            remedies=(bring_back(cluster, holders, tuple(sorted(streams))),),
+            remedies=(
+                find_out(cluster, unknown, "whether the data is still there")
+                if unknown
+                else bring_back(cluster, holders, tuple(sorted(streams))),
+            ),
         )
     if deleted:
         yield _deleted_by_renaming(cluster, dict(former.values()), tuple(sorted(deleted)))
@@ -449,7 +479,7 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server request jetstream` shows the new store_dir, and every stream is current on that node.
     """
-    yield from _gaps(cluster, Kind.NATS_CONFIG, Kind.JETSTREAM)
+    yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.JETSTREAM)
     changes = Prediction(cluster).store_changes
     if not changes:
         return
@@ -488,7 +518,7 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows all streams.
     """
-    yield from _gaps(cluster, Kind.STORE, Kind.STREAMS)
+    yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     prediction = Prediction(cluster)
     unused = {name: found for name, found in prediction.unused.items() if name not in prediction.store_changes}
     if not unused:
@@ -548,7 +578,7 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
 
     Verify: the last sequence of every stream is that of the newest copy.
     """
-    yield from _gaps(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
+    yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
     if sum(node.is_up for node in cluster.nodes) >= cluster.majority:
         return
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
@@ -750,7 +780,7 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists the node, and `nats stream ls -a` lists all streams.
     """
-    yield from _gaps(cluster, Kind.JETSTREAM, Kind.STREAM_DIRECTORIES)
+    yield from gaps_of(cluster, Kind.JETSTREAM, Kind.STREAM_DIRECTORIES)
     for node in cluster.nodes:
         server, directories = node.jetstream, node.stream_directories
         if isinstance(server, Missing) or isinstance(directories, Missing) or server.lacking is not None:
@@ -768,13 +798,6 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
                 evidence=_evidence(node.name, directories.where, "served by the cluster", idle),
                 remedies=(rejoin(node),),
             )
-
-
-def _gaps(cluster: Cluster, *kinds: Kind) -> Iterator[Gap]:
-    """Yield what a check needs and was not seen, of every node."""
-    for kind in kinds:
-        for node in cluster.nodes:
-            yield from gaps_in(node.name, getattr(node, kind.value))
 
 
 def _names(streams: tuple[StreamKey, ...]) -> str:

@@ -36,7 +36,9 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import items_of, one_sample
 
+from ..common.unread import unread
 from ..common.wording import DIVIDED, by_server_name, listing, verb
+from ..remedies.procedures import stored_replicas
 from ..remedies.replicas import rebuild
 from ..remedies.restoring import restore_from_backup
 
@@ -229,6 +231,7 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
             "nodes with a replica. If none is intact, write the affected messages again or restore a backup",
             (),
         )
+    if lost and not (unread(cluster, Kind.STORE) and stored_replicas(cluster.nodes).keys() & lost):
         yield restore_from_backup(
             cluster,
             lost,

@@ -238,6 +238,9 @@ def replicas_too_high(cluster: Cluster) -> Iterator[Finding | Gap]:
     wanted = replicas_wanted(cluster.size)
     limits = ((each, wanted if each.config.is_file else max(1, cluster.size)) for each in cluster.streams)
     high = [(stream, most) for stream, most in limits if stream.config.num_replicas > most]
+    if cluster.size == 1:
+        # a server that runs alone does not load these streams, and may only have lost its cluster block: see DL007
+        high = [(stream, most) for stream, most in high if stream.state is not None]
     for (stream, most), verdict in zip(high, preflight_scaling(cluster, high), strict=True):
         had = stream.config.num_replicas
         nodes = tuple(sorted(stream.listed_by or stream.directories))

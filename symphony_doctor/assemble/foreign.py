@@ -33,6 +33,8 @@ def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]
     accepting = {each.server_id for each in every if isinstance(each.server, Seen) or isinstance(each.ping, Seen)}
     given = {each.server_id for each in every if each.address and not each.is_found and each.directory not in presumed}
     size, peers = _peers(own, every)
+    if not size and not any(isinstance(each.server, Seen) for each in every):
+        return {}  # the peers are unknown
     outside = {
         each.server_id: each
         for each in sorted(every, key=lambda each: each.refusal is not None)

@@ -331,15 +331,13 @@ def without_duplicates(members: list[NodeDraft]) -> tuple[list[NodeDraft], tuple
 
 def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
     """Tell whether a server runs with the store of a directory whose nats.config has another name for it by now."""
+    if member.server_id is not None or member.directory is None or member.directory != answered.directory:
+        return False
+    if isinstance(answered.jetstream, Missing):
+        # the node's own process would have ended if another server had its port
+        return member.node.has_process
     store = member.node.store
-    return (
-        member.server_id is None
-        and member.directory is not None
-        and member.directory == answered.directory
-        and isinstance(store, Seen)
-        and isinstance(answered.jetstream, Seen)
-        and _is_path_of(answered.jetstream.value.store_dir, store.value.path)
-    )
+    return isinstance(store, Seen) and _is_path_of(answered.jetstream.value.store_dir, store.value.path)
 
 
 def _is_path_of(used: str, path: str) -> bool:

@@ -13,7 +13,7 @@ from symphony_doctor.model.configuration import ConfigProblem, NatsConfig
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.server import Server
+from symphony_doctor.model.server import Greeting, Server
 
 SERVER_NAME: Final = "server_name"
 CLUSTER_NAME: Final = "cluster.name"
@@ -83,8 +83,12 @@ def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting
     cluster name and the server names: after they change, existing streams cannot be scaled (nats-server, PR 7418).
     """
     config, server = node.nats_config, node.server
-    if cluster.size == 1 or not node.is_up or not isinstance(config, Seen) or not isinstance(server, Seen):
+    if cluster.size == 1 or not node.is_up or not isinstance(config, Seen):
         return ()
+    if not isinstance(server, Seen):
+        # every client sees the name of a server
+        is_named = isinstance(node.greeting, Seen) and not _is_provisional(cluster, node, node.greeting.value)
+        return tuple(_separating(config.value, {SERVER_NAME: node.peer_name} if is_named else {}, []))
     is_loaded = bool(config.value.digest) and config.value.digest == server.value.config_digest
     if is_loaded or (config.value.written_at or 0.0) <= server.value.config_loaded_at:
         return ()
@@ -101,7 +105,7 @@ def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting
     return tuple(_separating(config.value, running, files))
 
 
-def _is_provisional(cluster: Cluster, node: Node, server: Server) -> bool:
+def _is_provisional(cluster: Cluster, node: Node, server: Server | Greeting) -> bool:
     """Tell whether a server needs a new name, because its name is its id or another node's name."""
     return server.server_name == server.server_id or any(
         each.server_name.value == server.server_name

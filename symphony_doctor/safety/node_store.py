@@ -103,7 +103,9 @@ def store_change(node: Node) -> tuple[str, str] | None:
     if not isinstance(node.nats_config, Seen):
         return None
     if not isinstance(node.jetstream, Seen):
-        return None if node.is_up else _stopped_change(node)
+        # a server creates its store at its start, so it does not run with one that does not exist
+        is_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
+        return None if node.is_up and not is_absent else _stopped_change(node)
     used = node.jetstream.value.store_dir
     block = node.nats_config.value.jetstream
     if not used or block is None or block.store_dir is None:
@@ -148,15 +150,16 @@ def is_no_peer(node: Node) -> bool:
 
 def is_renamed(node: Node) -> bool:
     """Tell whether a running server gets another name at its next start."""
-    if not isinstance(node.server, Seen) or not isinstance(node.nats_config, Seen):
+    server = node.server if isinstance(node.server, Seen) else node.greeting
+    if not isinstance(server, Seen) or not isinstance(node.nats_config, Seen):
         return False
     configured = node.nats_config.value.server_name
-    running = node.server.value.server_name
+    running = server.value.server_name
     if configured is None and node.nats_config.value.lacking("server_name") is not None:
         return False
     if configured is None:
         # a server without a name uses its id, which changes at each start
-        return running == node.server.value.server_id
+        return running == server.value.server_id
     return bool(running) and configured.value != running
 
 

@@ -140,7 +140,7 @@ class WholeCopies(Assignments):
         found = {
             StreamKey(stream.account, stream.name): _peer_set(peers)
             for stream in self._cluster.streams
-            if (peers := frozenset(self._partial_followers(stream)))
+            if (peers := frozenset(self._partial_peers(stream)))
         }
         for key, held in () if self._has_leader else self._samples.stored.items():
             newest = max(each.last for each in held.values())
@@ -148,13 +148,15 @@ class WholeCopies(Assignments):
             found.setdefault(StreamKey(*key), older)
         return found
 
-    def _partial_followers(self, stream: Stream) -> Iterator[str]:
-        """Yield the peers that are not current, or lack messages of the leader. A gap counts even in doubt."""
+    def _partial_peers(self, stream: Stream) -> Iterator[str]:
+        """Yield the peers that are not current, or lack messages. A gap in a follower counts even in doubt."""
         yield from (each.peer or peer_id(each.name) for each in _late_replicas(stream))
         for comparison, leader, copy in self._followers(stream):
             has_gap = not comparison.removals.is_consumed and comparison.has_removed_more(copy, leader)
             if has_gap or comparison.relation(copy, leader) in LASTING:
                 yield self.peer(copy.node)
+            elif copy.is_current and comparison.relation(leader, copy) is Relation.LACKING:
+                yield self.peer(leader.node)
 
     def _followers(self, stream: Stream) -> Iterator[tuple[Comparison, Copy, Copy]]:
         """Yield the comparison, the leader's copy and each other reported copy, unless all have the same numbers."""

@@ -49,7 +49,7 @@ SYMPTOMS = {
     "resolver-memory": {"JS003"},
     "route-password": {"LG004"},
     "route-tls-one-side": {"RT006", "LG004"},
-    "system-account-differs": {"ID007", "RT006", "DL001"},
+    "system-account-differs": {"ID007", "RT006"},
     "too-few-files": {"SV006"},
     "wizard-per-node": {"ID007", "LG004"},
     "wizard-showing": {"QU002"},

@@ -79,13 +79,7 @@ EXPECTED = {
     "slow-consumers": Expected("SV005", "warning", lambda broken: broken.nodes[0], ("both", "nats")),
     "too-few-files": Expected("JS017", "error", lambda broken: f"open files of {broken.nodes[0]}", ("both", "nats")),
     "jetstream-limits": Expected("CF003", "warning", lambda broken: f"nats.config/{broken.key}", FILES),
-    "limit-not-set": Expected(
-        "CF003",
-        "warning",
-        lambda broken: f"nats.config/{broken.key}",
-        # a server without a limit of its own takes most of the machine's memory: by NATS alone the others have less
-        nodes_by_nats=lambda _: ("node1", "node3"),
-    ),
+    "limit-not-set": Expected("CF003", "warning", lambda broken: f"nats.config/{broken.key}"),
     "resolver-memory": Expected("CF004", "error", lambda broken: f"nats.config/resolver of {broken.nodes[0]}", FILES),
     "port-clash": Expected("CF007", "error", lambda broken: f"port {broken.key}", FILES),
     "config-pitfall": Expected("CF010", "warning", lambda broken: f"nats.config/{broken.key}", FILES),

@@ -418,3 +418,9 @@ def test_a_copy_that_was_not_seen_counts_as_a_risk(how: str) -> None:
 
 def test_more_replicas_give_up_nothing() -> None:
     assert Copies(with_numbers({FIRST: (SHORT, WHOLE, WHOLE)})).cost([Discard(KEY, replicas=5)]).is_free
+
+
+@pytest.mark.parametrize("short", NODES)
+def test_a_short_copy_is_not_whole_whichever_node_leads(short: str) -> None:
+    cluster = with_numbers({FIRST: tuple(SHORT if name == short else WHOLE for name in NODES)})
+    assert FIRST in {each.name for each in Prediction(cluster).last_copies({*NODES} - {short})}

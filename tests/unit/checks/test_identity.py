@@ -7,11 +7,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.api import NOT_ASKED
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.finding import Subject
 from symphony_doctor.model.identity import Flaw, OperatorIdentity, Preloaded
+from symphony_doctor.model.server import Running
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, SYSTEM, changed, healthy, token
 
 from .configurations import operator, wizard
@@ -64,7 +66,10 @@ def test_id001_fault_copies_in_a_tie_from_the_node_with_the_most_data() -> None:
     cluster = healthy(5)
     for node, letter, streams in (("node1", "X", 1), ("node2", "X", 0), ("node3", "Y", 3), ("node4", "Y", 2)):
         cluster = wizard(cluster, node, letter, streams=streams)
-    remedy = only("ID001", changed(cluster, "node5", operator=Missing(State.DENIED, "permission denied"))).remedies[0]
+    cluster = changed(cluster, "node5", operator=Missing(State.DENIED, "permission denied"), directory="/node5")
+    (remedy,) = only("ID001", cluster).remedies
+    assert remedy.title == "Find out why the files of node5 cannot be read. They show which node must change"
+    remedy = only("ID001", changed(cluster, "node5", running=Seen(Running(up=False, how="refused"), ""))).remedies[0]
     assert remedy.title.startswith("Copy symphony.config and nats.config from node3 to node1 and node2,")
     commands = [each for each in remedy.commands if isinstance(each, Command)]
     assert {each.node for each in commands if "JWTs of node3" not in each.comment} == {"node1", "node2", None}
@@ -262,7 +267,9 @@ REJECTED = Missing.of(Reason.IDENTITY_REFUSED, "node2:4222", name="symphony.conf
 @pytest.mark.parametrize("why", [REJECTED, Missing.of(Reason.NOT_SYSTEM_ACCOUNT, "node2:4222")])
 def test_id007_fault_one_node_rejects_the_user(why: Missing) -> None:
     """The others accept it."""
-    finding = only("ID007", changed(healthy(), "node2", server=why))
+    finding = only(
+        "ID007", changed(changed(healthy(), "node1", directory="/node1"), "node2", server=why, nats_config=NOT_ASKED)
+    )
     assert (finding.nodes, finding.remedies[0].lines) == (("node2",), ("symphony-doctor run --ssh",))
 
 

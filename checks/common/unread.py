@@ -1,0 +1,44 @@
+"""Nodes that were not read: where they could change the result, the remedy is to read them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from symphony_doctor.api import Cluster, Kind, Remedy
+from symphony_doctor.internal_api import gaps_in, node_of
+
+from ..remedies.commands import READ_ALL
+from .wording import listing
+
+
+def unread(cluster: Cluster, kind: Kind) -> tuple[str, ...]:
+    """Return the nodes of which some evidence is unknown.
+
+    A node that is down and could not be read does not count: it may never return, so no repair can wait for it.
+    """
+    nodes = (node for node in cluster.nodes if node.directory is None or not node.is_down)
+    return tuple(node.name for node in nodes if gaps_in(node.name, getattr(node, kind)))
+
+
+def find_out(cluster: Cluster, names: Collection[str], question: str) -> Remedy:
+    """Return the remedy that reads some nodes, to see ``question``. It has ``--ssh`` only if that can show more."""
+    places = [node.directory for node in cluster.nodes if node.directory is not None]
+    if all(node_of(cluster, name).directory is not None for name in names):
+        return Remedy(f"Find out why the files of {listing(names)} cannot be read. They show {question}", ())
+    if not places or any("://" in each for each in places):
+        return Remedy(f"Read the files of {listing(names)} with --node, to see {question}", ())
+    return Remedy(f"Read the files of {listing(names)}, to see {question}", (READ_ALL,))
+
+
+def read_first(cluster: Cluster, kind: Kind, question: str) -> tuple[Remedy, ...]:
+    """Return the remedy that reads the other running nodes; nothing if all were read, or if no files were given."""
+    names = [name for name in unread(cluster, kind) if not node_of(cluster, name).is_down]
+    return (find_out(cluster, names, question),) if names and any(node.directory for node in cluster.nodes) else ()
+
+
+def if_outvoted(cluster: Cluster, kind: Kind, odd: Collection[str], *remedies: Remedy) -> tuple[Remedy, ...]:
+    """Return the remedies that change the ``odd`` nodes, unless the unread nodes could show that these are right."""
+    names = unread(cluster, kind)
+    if odd and names and cluster.size - len({*odd, *names}) < cluster.majority:
+        return (find_out(cluster, names, "which node must change"),)
+    return remedies
