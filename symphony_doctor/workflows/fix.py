@@ -26,6 +26,7 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation, shell_line
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Permit, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
@@ -240,13 +241,14 @@ class Repair:
         whole = plan(report, self._permits)
         repaired = whole.repaired
         left = tuple(each for each in report.roots if each.id not in repaired)
-        if left and not self.has_changed:
-            widest = plan(replace(report, findings=left), frozenset(Permit))
+        for alike in () if self.has_changed else by_key((each.code, each) for each in left).values():
+            restarting = [each for each in alike if each.id not in causes]
+            widest = plan(replace(report, findings=tuple(alike)), frozenset(Permit), restarting=restarting)
             lacking, possible = widest.permits - self._permits, widest.repaired
             if Permit.SYSTEM_KEY not in lacking:
                 possible -= {each.finding for each in whole.plan.declined}
             needs = f"the repair needs {join_names(Permit.options(lacking))}"
-            whole = declining(whole, (each for each in left if lacking and each.id in possible), needs)
+            whole = declining(whole, (each for each in alike if lacking and each.id in possible), needs)
         for each in (it for it in left if it.id in causes and restarts_for(it)):
             whole = declining(whole, (each,), f"its cause is {causes[each.id].partition('-')[0]}. Repair that first")
         problems = (each for each in choices if each.severity > Severity.INFO and each.cause is None)

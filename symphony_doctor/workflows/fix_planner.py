@@ -155,7 +155,7 @@ class Planner:
         undecided = tuple(
             each for each in report.roots if gets_key and (first := first_remedy(each)) and first.needs_system_account
         )
-        skipped = {each.id for each in undecided}
+        given, skipped = report, {each.id for each in undecided}
         report = replace(report, findings=tuple(it for it in report.findings if skipped.isdisjoint((it.id, it.cause))))
         plan = make_plan(name, report, self.cluster, self._actions.values(), access, extra=self._options.parameters)
         plan = replace(plan, steps=tuple(it for it in plan.steps if (it.finding, it.step.action) not in tried))
@@ -167,11 +167,26 @@ class Planner:
         restarts = (
             tuple(self._restarts(plan.steps, waiting, roots, permits, tried)) if Permit.RESTART in permits else ()
         )
+        obstacles = {each.node: each.obstacle for each in restarts if each.obstacle}
+        for each in (it for it in plan.steps if it.step.waits):
+            # without its restart, such a step would only hide the fault
+            if node := next((it for it in each.step.stops if it in obstacles), ""):
+                blocked = {it.finding for it in plan.steps if it.step.waits and node in it.step.stops}
+                rest = replace(
+                    given, findings=tuple(it for it in given.findings if blocked.isdisjoint((it.id, it.cause)))
+                )
+                less = self._plan(name, rest, permits, [it for it in roots if it.id not in blocked], tried)
+                reason = f"{node} must not restart now. {obstacles[node]}"
+                return declining(less, (it for it in given.findings if it.id in blocked), reason)
         used = {permit for each in restarts if each.is_possible for permit in each.permits}
         used |= {Permit.TEMPORARY_KEYS} if keyless or any(it.finding.subject.account for it in undecided) else set()
         used |= {Permit.RESTART} if undecided or any(each.step.stops for each in plan.steps) else set()
         # a join logs in to all accounts
         used |= _ACCESS if any(each.step.action == "cluster.join" for each in plan.steps) else set()
+        restarted = {found for each in restarts if each.is_possible for found in each.findings}
+        plan = replace(
+            plan, declined=tuple(each for each in plan.declined if each.finding not in restarted or self._options.lost)
+        )
         return WholePlan(plan, restarts, None, waiting, undecided, permits & used)
 
     def _restarts(
@@ -197,7 +212,7 @@ class Planner:
             later |= {
                 it.node for each in remedies for it in each.procedure if it.operation is Operation.RESTART if it.node
             }
-        is_first = not any(each.step.stops for each in steps)
+        is_first = not any(each.step.stops and not each.step.waits for each in steps)
         for name in sorted({*operations, *later}, key=lambda it: (operations.get(it) is not Operation.START, it)):
             waived = {*COMING_BACK, Ground.NEXT_START} if name in edited else set()
             # the gate decides again right before each stop, when the earlier nodes are back

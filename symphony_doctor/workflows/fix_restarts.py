@@ -100,11 +100,15 @@ async def restart_nodes(
     if not left:
         return frozenset()
     restarted: set[str] = set()
+
+    def still_due() -> dict[str, Operation]:
+        # after the first start, another check reports the nodes that are still down
+        starts = (each for each in due(frame.report, (), failed_restarts).items() if each[1] is Operation.START)
+        return dict(starts) | due(frame.report, outcomes, failed_restarts, ignored)
+
     # a lock that cannot be written must not keep a node down
     async with frame.change("", nodes=None if Operation.RESTART in wanted.values() else ()) as change:
-        while turns := [
-            each for each in due(frame.report, outcomes, failed_restarts, ignored).items() if each[0] in left
-        ]:
+        while turns := [each for each in still_due().items() if each[0] in left]:
             name, operation = turns[0]
             left.remove(name)
             pauses = frame.options.allow_pause or any(each.costs for each in confirmed if each.node == name)

@@ -38,3 +38,12 @@ def test_a_repair_that_failed_is_offered_again_only_with_further_options():
     assert offers
     assert operator.offers(given=RepairOptions(temporary_keys=True), attempted=offers) == offers
     assert operator.offers(given=RepairOptions(temporary_keys=True, system_key=True), attempted=offers) == {}
+
+
+def test_a_file_that_needs_a_restart_is_not_copied_if_the_gate_objects():
+    """The new file would hide that the server still has the old JWT."""
+    operator = Operator("stale-jwt", "symphony-seed-ssh")
+    assert operator.plan("AC002", Permit).repaired
+    whole = operator.plan("AC002", {Permit.RESTART})
+    assert not whole.has_work
+    assert "must not restart now. Unknown" in whole.plan.declined[0].reason

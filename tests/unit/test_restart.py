@@ -135,6 +135,21 @@ def test_nothing_is_restarted_without_agreement(agreed: bool, tmp_path: Path) ->
     assert (frame.said[-2:] == ["node1: restart ...", "node1: healthy"]) == agreed
 
 
+def test_all_planned_nodes_start_although_an_unselected_check_reports_the_last(tmp_path: Path) -> None:
+    ran, third = tmp_path / "ran", replace(START, node="node3")
+    later = report((third,))
+    later = replace(later, findings=(replace(later.findings[0], code="YY001"),))
+    states = [(report((START, third)), healthy()), (later, healthy()), (NO_FINDINGS, healthy())]
+    ran.touch()
+    shells = [
+        NodeShell(name, NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {name}-{{action}} >> {ran}")
+        for name in ("node2", "node3")
+    ]
+    frame = MadeFrame(tmp_path, states[0], lambda: states[len(ran.read_text().split())], shells=shells)
+    asyncio.run(restart_nodes(frame, (), (), {"YY001"}, [PlannedRestart(each.name, "start") for each in shells]))
+    assert ran.read_text().split() == ["node2-start", "node3-start"]
+
+
 def test_an_election_is_waited_for(tmp_path: Path) -> None:
     """While a leader changes, nobody knows whether a node may stop: a moment later it is known."""
     cluster = healthy(3)

@@ -89,8 +89,15 @@ def test_fix_gets_its_own_access_and_loses_nothing(tmp_path: Path) -> None:
                 config["num_replicas"] = 3
                 await buckets.request(client, "STREAM.UPDATE.KV_sessions", config)
             assert await audit.audit(one) == []
+            journal = one.root / "journal" / "journal.jsonl"
+
+            async def halfway() -> None:
+                while not journal.exists() or journal.read_text().count('"phase":"began"') < 10:  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+
             async with clients.busy(one):
-                await _killed_and_repeated(one, command)
+                assert (await commands.run(command, stop_when=halfway)).status == -signal.SIGKILL
+                await commands.run(command)
             assert await audit.after_change(one) == []
             assert await variants.single_replicas(one) - {("alice", "TASKS")} == data.UNFIT
 
