@@ -13,8 +13,10 @@ from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.model import retention, timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
+from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.edits import action_of_edits
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, with_condition
+from symphony_doctor.model.jetstream import MetaStore
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.lookup import (
@@ -84,7 +86,9 @@ def one_sample(reason: str) -> Callable[[Check], Check]:
 __all__ = [
     "ALL_INTERFACES",
     "DEFAULT_UI_PORT",
+    "CopySamples",
     "EntryKind",
+    "MetaStore",
     "action_of_edits",
     "by_key",
     "gaps_in",

@@ -2,8 +2,19 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Because, Cluster, JetStream, Same, Severity, Stream, StreamKey, Subject, size_words
-from symphony_doctor.internal_api import retention
+from symphony_doctor.api import (
+    Because,
+    Cluster,
+    JetStream,
+    Same,
+    Seen,
+    Severity,
+    Stream,
+    StreamKey,
+    Subject,
+    size_words,
+)
+from symphony_doctor.internal_api import MetaStore, retention
 
 from .wording import by_server_name, listing
 
@@ -49,6 +60,14 @@ def members_of(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
     nodes = by_server_name(cluster)
     names = (stream.state.leader, *(replica.name for replica in stream.state.replicas))
     return tuple(sorted(nodes[name].name for name in names if name in nodes))
+
+
+def running_meta_stores(cluster: Cluster) -> list[tuple[str, Seen[MetaStore]]]:
+    """Return the running nodes whose state of the meta group was read from their disk, each with that state."""
+    metas = (
+        (node.name, node.store.value.meta) for node in cluster.nodes if node.is_up and isinstance(node.store, Seen)
+    )
+    return [(name, meta) for name, meta in metas if isinstance(meta, Seen)]
 
 
 def logged_stream(about: str) -> StreamKey:

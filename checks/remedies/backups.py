@@ -142,10 +142,10 @@ def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
         yield Run(("ls", *files))
 
 
-def restore_stream(cluster: Cluster, key: StreamKey) -> Nats:
-    """Return the command that restores a stream from its backup, with the replicas that it should have."""
+def restore_stream(cluster: Cluster, key: StreamKey, replicas: int = 0) -> Nats:
+    """Return the command that restores a stream from its backup, by default with the replicas that it should have."""
     command = _saving(("stream", "restore"), ("backup", "restore", "stream"), cluster, (key,))
-    return replace(command, options=(_backup_of(key), "--replicas", str(replicas_wanted(cluster.size))))
+    return replace(command, options=(_backup_of(key), "--replicas", str(replicas or replicas_wanted(cluster.size))))
 
 
 def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -12,9 +15,11 @@ from symphony_doctor.api import (
     Goal,
     Iterable,
     Iterator,
+    MakeDirectory,
     MoveAside,
     Node,
     Pause,
+    Prediction,
     Remedy,
     Risk,
     Seen,
@@ -25,7 +30,7 @@ from symphony_doctor.api import (
     quorum_of,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import retention
+from symphony_doctor.internal_api import retention, timing
 
 from ..common.wording import account_words, listing, verb
 from .commands import (
@@ -41,6 +46,9 @@ from .procedures import MOST_STREAMS, discard, owner, step, while_stopped
 from .scaling import config_of, scale
 
 ALL_CURRENT = Wait(Goal.CURRENT.value, 5)
+
+_GROUP = re.compile(r"S-[\w-]{1,62}")
+"""The name of a stream's Raft group, which becomes part of a path."""
 
 _MOST_REMEDIES = 5
 """Streams that a finding has a remedy of their own for: the next report has the next ones."""
@@ -115,6 +123,34 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
             stop=f"only {node.name}",
             start="it. It copies the streams from the other nodes",
         ),
+        Risk.DISRUPTIVE,
+    )
+
+
+def rejoin_empty(cluster: Cluster, node: Node, streams: Sequence[Stream]) -> Remedy | None:
+    """Let a node copy the streams whose files it lacks, whether or not it leads them; ``None`` if that is not safe.
+
+    With its Raft logs it can win an election, or replay only a part of the messages. Without them it could vote for a
+    replica that is behind, so the others must elect their leaders first.
+    """
+    store, system, assignments = node.store, node.system_account, Prediction(cluster).assignments or {}
+    keys = (StreamKey(each.account, each.name) for each in streams if each.state is None)
+    groups = [each.state.raft_group for each in streams if each.state is not None]
+    groups += (assignments[key].raft_group if key in assignments else "" for key in keys)
+    if not isinstance(store, Seen) or not isinstance(system, Seen) or system.value not in store.value.accounts:
+        return None
+    can_elect = all(2 * len(each.directories) > each.config.num_replicas for each in streams)
+    if not can_elect or not all(map(_GROUP.fullmatch, groups)) or not all(each.is_up for each in cluster.nodes):
+        return None
+    logs, kept = f"{store.value.path}/{system.value}/_js_", f"{beside_store(node, store.value.path)}/raft-logs"
+    moves: list[AnyStep] = []
+    for each in sorted(groups):
+        # a replica that never started has no log
+        moves += MakeDirectory(f"{logs}/{each}"), MoveAside(f"{logs}/{each}", Aside(kept, f"/{each}"))
+    heading = "2. Wait for the elections, and move the Raft logs of the missing streams aside"
+    return Remedy(
+        f"Stop {node.name} until other nodes lead its streams, then let it copy the missing ones from them",
+        while_stopped((node.name,), *step(heading, Pause(int(timing.ELECTION)), *moves, node=node.name)),
         Risk.DISRUPTIVE,
     )
 

@@ -159,13 +159,13 @@ def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
     return _safely(by_hand, what, stream, verdict)
 
 
-def add_missing_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
+def add_missing_replicas(cluster: Cluster, stream: Stream, had: int, verdict: Verdict) -> Remedy:
     """Scale a stream to the replicas that it has, and back: servers place replicas only if the number grows."""
     wanted = stream.config.num_replicas
     what = f"Scale to the replicas that exist, then back to {wanted}"
     by_hand = Remedy(
         f"{what}, with credentials of account {account_words(cluster, stream.account)}",
-        tuple(scale(stream.account, stream.name, each, stream.config) for each in (wanted - stream.unplaced, wanted)),
+        tuple(scale(stream.account, stream.name, each, stream.config) for each in (had, wanted)),
         Risk.SAFE,
         "stream.add-missing-replicas",
         (("account", stream.account), ("stream", stream.name)),
@@ -173,8 +173,8 @@ def add_missing_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> 
     account = cluster.account(stream.account)
     tiers = {each.replicas for each in account.token.tiers} if account is not None else {0}
     # on the way it counts against the tier of fewer replicas; without that tier, every write fails
-    if tiers and not tiers & {0, wanted - stream.unplaced}:
-        tier = f"Account {account_words(cluster, stream.account)} needs the tier R{wanted - stream.unplaced} in its JWT"
+    if tiers and not tiers & {0, had}:
+        tier = f"Account {account_words(cluster, stream.account)} needs the tier R{had} in its JWT"
         verdict = replace(verdict, needs=(*verdict.needs, Need(Shortage.TIER, stream.account, tier)))
     return _safely(by_hand, what, stream, verdict)
 
@@ -194,10 +194,11 @@ def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy
 def resubmit(cluster: Cluster, stream: Stream) -> Remedy:
     """Send the unchanged configuration again: the member that lacks its replica creates it."""
     command = edit_stream(stream.name, stream.config, "--replicas", stream.config.num_replicas)
+    # `stream edit` sends nothing if it sees no difference
+    commands = [command] if command.words[0] == "kv" else []
     return Remedy(
         f"Reapply the stream configuration, with credentials of account {account_words(cluster, stream.account)}",
-        # `stream edit` sends nothing if it sees no difference
-        (command,) if command.words[0] == "kv" else (),
+        tuple(commands),
         Risk.SAFE,
         "stream.resubmit",
         (("account", stream.account), ("stream", stream.name)),

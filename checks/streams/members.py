@@ -19,17 +19,19 @@ from symphony_doctor.api import (
     Verdict,
     Wait,
     check,
+    peer_id,
     plural,
     preflight_scaling,
     quorum_of,
 )
 from symphony_doctor.internal_api import gaps_of, is_new, node_finding, reported_at
 
-from ..common.streams import subject_of
+from ..common.streams import running_meta_stores, subject_of
 from ..common.wording import DIVIDED, DOWN, ISOLATED, listing, verb
 from ..remedies.scaling import add_missing_replicas
 
 _WAIT_FOR_PEERS = Wait("JS018", 6)
+_LOG = "log of the meta group"
 
 
 @check(
@@ -37,7 +39,7 @@ _WAIT_FOR_PEERS = Wait("JS018", 6)
     name="members-missing",
     severity=Severity.ERROR,
     transient=True,
-    needs=(Kind.JETSTREAM, Kind.SERVER_NAME),
+    needs=(Kind.JETSTREAM, Kind.SERVER_NAME, Kind.STREAMS),
     explained_by=(
         *DIVIDED,
         *DOWN,
@@ -55,7 +57,7 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     fewer copies than they are configured with, and their leaders report no problem.
 
     How it is seen: the meta leader does not list the server as a peer (JSZ), or the leader of a stream names fewer
-    members than num_replicas.
+    members than num_replicas. Without the system account, the doctor reads both from the log of the meta group.
 
     What else it could be: a node that was removed as a peer and started again: it becomes a peer within 5 minutes.
     --wait waits for it.
@@ -66,19 +68,47 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` lists all nodes as peers, and `nats stream info STREAM` all replicas.
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER_NAME)
-    quorum = quorum_of(cluster)
-    outside = [
-        node
-        for node in cluster.nodes
-        if node.is_up and node.name not in quorum.members and isinstance(node.jetstream, Seen)
-        and node.jetstream.value.enabled and node.jetstream.value.meta is not None
-    ]  # fmt: skip
+    is_reported = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
+    outside = _reported_outside(cluster) if is_reported else _stored_outside(cluster)
     streams = [each for each in cluster.streams if _lacks_members(cluster, each)]
+    streams += () if is_reported else _assigned_too_few(cluster)
     for node in outside:
-        yield _outside(node, quorum.size, streams)
+        yield _outside(node, quorum_of(cluster).size, streams, "JSZ, meta_cluster" if is_reported else _LOG)
     if not outside:
         verdicts = preflight_scaling(cluster, ((each, each.config.num_replicas) for each in streams))
         yield from (_too_few(cluster, stream, verdict) for stream, verdict in zip(streams, verdicts, strict=True))
+
+
+def _reported_outside(cluster: Cluster) -> list[Node]:
+    members = quorum_of(cluster).members
+    return [
+        node
+        for node in cluster.nodes
+        if node.is_up and node.name not in members and isinstance(node.jetstream, Seen)
+        and node.jetstream.value.enabled and node.jetstream.value.meta is not None
+    ]  # fmt: skip
+
+
+def _stored_outside(cluster: Cluster) -> list[Node]:
+    """Return the nodes that are not peers by the disks. Their response to an account shows that they have routes."""
+    metas = [meta.value for _, meta in running_meta_stores(cluster) if len(meta.value.peers) == meta.value.size]
+    return [
+        node
+        for node in cluster.nodes
+        if isinstance(node.ping, Seen) and isinstance(node.jetstream_enabled, Seen) and node.jetstream_enabled.value
+        and 0 < len(metas) < 2 * sum(peer_id(node.peer_name) not in each.peers for each in metas)
+        and not any(node.name in each.assigned for each in cluster.streams)
+    ]  # fmt: skip
+
+
+def _assigned_too_few(cluster: Cluster) -> Iterator[Stream]:
+    """Yield the streams to which the meta log assigns too few peers, if all nodes could take a replica."""
+    metas = [meta.value for _, meta in running_meta_stores(cluster) if meta.value.assignments]
+    newest = max(metas, key=lambda each: each.index, default=None)
+    for each in newest.assignments or () if newest is not None and len(newest.peers) >= cluster.size else ():
+        stream = cluster.stream(each.account, each.stream) if len(each.peers) < each.replicas <= cluster.size else None
+        if stream is not None and len(stream.assigned) == len(each.peers) > 0:
+            yield stream
 
 
 def _lacks_members(cluster: Cluster, stream: Stream) -> bool:
@@ -91,26 +121,29 @@ def _lacks_members(cluster: Cluster, stream: Stream) -> bool:
     )
 
 
-def _outside(node: Node, size: int, streams: list[Stream]) -> Finding:
+def _outside(node: Node, size: int, streams: list[Stream], where: str) -> Finding:
     names = listing(each.name for each in streams)
     return node_finding(
         title=f"{node.name} is running but is not a peer of the meta group",
         detail="It was removed as a peer and stores no streams."
         + (f" {names} {verb(len(streams), 'is', 'are')} missing a replica." if streams else ""),
-        evidence=EvidenceEntry(
-            node.name, "JSZ, meta_cluster", "a peer of the meta group", f"not one of its {plural(size, 'peer')}"
-        ),
+        evidence=EvidenceEntry(node.name, where, "a peer of the meta group", f"not one of its {plural(size, 'peer')}"),
         remedies=(Remedy(f"Wait 5 minutes until the meta leader adds {node.name} again", (_WAIT_FOR_PEERS,)),),
     )
 
 
 def _too_few(cluster: Cluster, stream: Stream, verdict: Verdict) -> Finding:
-    members = (stream.state.leader, *(each.label for each in stream.state.replicas)) if stream.state is not None else ()
+    state = stream.state
+    members = [state.leader, *(each.label for each in state.replicas)] if state else sorted(stream.assigned)
     return Finding(
         title=f"Stream {stream.name} has {len(members)} of {stream.config.num_replicas} configured replicas",
         detail="A replica was removed and not replaced. Servers do not add it later.",
         subject=subject_of(stream),
         nodes=(),
-        evidence=(EvidenceEntry(members[0], "JSZ", f"{stream.config.num_replicas} replicas", listing(members)),),
-        remedies=(add_missing_replicas(cluster, stream, verdict),),
+        evidence=(
+            EvidenceEntry(
+                members[0], "JSZ" if state else _LOG, f"{stream.config.num_replicas} replicas", listing(members)
+            ),
+        ),
+        remedies=(add_missing_replicas(cluster, stream, len(members), verdict),),
     )

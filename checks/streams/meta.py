@@ -33,6 +33,7 @@ from symphony_doctor.internal_api import items_of, node_finding, require, timing
 
 from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
+from ..common.streams import running_meta_stores
 from ..common.wording import DIVIDED, ISOLATED, LESS_REDUNDANT, listing, verb
 from ..remedies.commands import CHECK_SERVERS, lost_peers, remove_peer, rescue
 from ..remedies.replacing import form_again, has_no_stream
@@ -110,6 +111,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
     if is_alone and quorum_of(cluster).size > cluster.size and has_no_stream(cluster, cluster.nodes):
         yield _never_formed(cluster, evidence)
         return
+    are_asked = all(node.name in values for node in cluster.nodes if node.is_up)
     if not named:
         title, detail = _NO_LEADER
     elif len(named) == 1:
@@ -128,7 +130,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
             *(_try_packets(cluster, without[0]) if len(named) == 1 else ()),
             CHECK_SERVERS,
             # behind a gateway that is down, the other peers may have a leader: a forced quorum would be a second one
-            *((rescue(len(leaders) // 2 + 1, lost_peers(cluster)),) if is_alone else ()),
+            *((rescue(len(leaders) // 2 + 1, lost_peers(cluster)),) if is_alone and are_asked else ()),
         ),
     )
 
@@ -227,6 +229,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     if any(peer_id(gap.node) not in peers for gap in nameless if gap.node is not None):
         return
     at_home_names = [seen.value for seen in names.values()]
+    are_distinct = len(set(at_home_names)) == len(at_home_names)
     needed = meta.size // 2 + 1
     up = sum(not node.is_down for node in cluster.nodes)
     is_tight = bool(strangers) and up <= needed
@@ -243,7 +246,8 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=Subject("node", _id(replica)),
             nodes=(replica.label,),
             evidence=(EvidenceEntry(leader, f"{where}, meta_cluster", "the nodes of the cluster", _state(replica)),),
-            remedies=(remove_peer(label, _id(replica), replica.label),),
+            # of two servers with one name, one needs this peer back
+            remedies=(remove_peer(label, _id(replica), replica.label) if are_distinct else CHECK_SERVERS,),
             severity=Severity.ERROR if is_tight else None,
         )
 
@@ -261,8 +265,7 @@ def _stored(cluster: Cluster) -> tuple[str, str, MetaView] | None:
     """Return the peers on the disk of a running node, where no server can be asked. All count as offline."""
     if not any(stream.assigned for stream in cluster.streams) or not all(node.is_up for node in cluster.nodes):
         return None
-    metas = [(node.name, node.store.value.meta) for node in cluster.nodes if isinstance(node.store, Seen)]
-    read = [(name, meta) for name, meta in metas if isinstance(meta, Seen)]
+    read = running_meta_stores(cluster)
     if not read:
         return None
     name, meta = max(read, key=lambda each: each[1].value.index)

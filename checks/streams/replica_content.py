@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Because,
     Cluster,
     Copies,
+    Copy,
+    Doctor,
     EvidenceEntry,
     Finding,
     Gap,
@@ -14,19 +17,24 @@ from symphony_doctor.api import (
     Missing,
     Node,
     Reason,
+    Remedy,
+    Risk,
     Same,
+    Seen,
     Severity,
     Subject,
     Vote,
     check,
 )
-from symphony_doctor.internal_api import gaps_of
+from symphony_doctor.internal_api import CopySamples, gaps_of, read_at, retention, timing
 
 from ..common.wording import DIVIDED, listing, verb
-from ..remedies.replicas import rebuild
+from ..remedies.replicas import fetch_again, rebuild
 
 _MOST_EVIDENCE = 50
 """Streams that a finding names in its evidence."""
+
+_COMPARE = Remedy("Compare the messages in all stores", (Doctor("verify"),))
 
 
 @check(
@@ -49,7 +57,8 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     than its position in the log explains, or stores nothing although it counts as current. Or a copy is longer than
     the leader's and its last message is older. If one sample cannot decide, the doctor takes a second one 2 s later.
     The finding names the copy that lacks messages, also if it is the leader's. If each copy has messages of its own,
-    it names the minority.
+    it names the minority. Without the system account, the doctor compares the last message of up to 20 streams in the
+    stores of all nodes. That shows only a longer copy with an older last message, while nothing is written.
 
     What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
     have missed a deletion. Those messages then come back with the repair. In an interest or work queue stream, the
@@ -67,13 +76,39 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     if copies.doubtful:
         names = listing(dict.fromkeys(each.name for each in copies.doubtful))
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"the replicas of {names} differ"))
+    stored = tuple(_stored_votes(cluster))
     for node in cluster.nodes:
-        votes = [vote for vote in copies.votes if any(copy.node == node.name for copy in vote.odd)]
-        if votes:
-            yield _finding(cluster, copies, node, votes)
+        if votes := [vote for vote in copies.votes if any(copy.node == node.name for copy in vote.odd)]:
+            yield _finding(node, votes, "JSZ", rebuild(cluster, copies, node, votes))
+        elif votes := [vote for vote in stored if vote.odd[0].node == node.name]:
+            fetch = replace(fetch_again(cluster, node, (vote.stream for vote in votes)), risk=Risk.DESTRUCTIVE)
+            # with its Raft logs the node must not give up a copy that another node needs
+            yield _finding(node, votes, node.store.where, (fetch if len(votes) == len(stored) else _COMPARE,))
 
 
-def _finding(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> Finding:
+def _stored_votes(cluster: Cluster) -> Iterator[Vote]:
+    """Yield the streams of which one store has another history than all others, if no server reports its copies."""
+    if any(isinstance(node.jetstream, Seen) or not node.is_up for node in cluster.nodes):
+        return
+    # a replica that is catching up stamps the gaps of a stream with the present time
+    settled = min((read_at(cluster, it.stream_directories) for it in cluster.nodes), default=0) - timing.NEW_STREAM
+
+    def have_diverged(*pair: Copy) -> bool:
+        short, long = sorted(pair, key=lambda each: each.last)
+        return short.last < long.last and 0 < long.last_at < short.last_at < settled
+
+    for key, stored in CopySamples(cluster).stored.items():
+        stream = cluster.stream(*key)
+        if stream is None or len(stored) != stream.config.num_replicas or retention.removes_acknowledged(stream.config):
+            continue
+        for odd in stored.values():
+            kept = tuple(each for each in stored.values() if each is not odd)
+            agree = len(kept) > 1 and len({(each.last, each.last_at) for each in kept}) == 1
+            if agree and have_diverged(odd, kept[0]):
+                yield Vote(stream, kept, (odd,), "", is_contested=True)
+
+
+def _finding(node: Node, votes: list[Vote], where: str, remedies: tuple[Remedy, ...]) -> Finding:
     names = dict.fromkeys(vote.stream.name for vote in votes)
     kept = tuple(sorted({copy.node for vote in votes for copy in vote.kept}))
     streams = f"{verb(len(votes), 'Stream', 'Streams')} {listing(names)}"
@@ -98,13 +133,13 @@ def _finding(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) ->
         subject=Subject("node", node.name),
         nodes=(node.name,),
         evidence=tuple(
-            EvidenceEntry(node.name, "JSZ", f"{vote.stream.name} with {other.numbers}, as on {other.node}", own.numbers)
+            EvidenceEntry(node.name, where, f"{vote.stream.name} with {other.numbers}, as on {other.node}", own.numbers)
             for vote in votes[:_MOST_EVIDENCE]
             for own in vote.odd
             if own.node == node.name
             for other in vote.kept
         ),
-        remedies=rebuild(cluster, copies, node, votes),
+        remedies=remedies,
         decision=f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
         if contested
         else "",

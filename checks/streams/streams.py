@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    Iterable,
     Iterator,
     Kind,
     Mapping,
@@ -25,7 +26,16 @@ from symphony_doctor.api import (
     replicas_wanted,
     unlisted_accounts,
 )
-from symphony_doctor.internal_api import gaps_of, is_absent, is_new, one_sample, read_at, require, with_condition
+from symphony_doctor.internal_api import (
+    gaps_of,
+    is_absent,
+    is_new,
+    node_of,
+    one_sample,
+    read_at,
+    retention,
+    with_condition,
+)
 
 from ..common.streams import EXPIRED, STORED, members_of, subject_of
 from ..common.wording import (
@@ -42,7 +52,9 @@ from ..common.wording import (
     verb,
 )
 from ..remedies.backups import back_up_stream, restore_stream
-from ..remedies.commands import nats, option, restart, restart_commands
+from ..remedies.commands import READ_ALL, nats, option, restart, restart_commands
+from ..remedies.procedures import MOST_STREAMS
+from ..remedies.replicas import rejoin_empty
 from ..remedies.scaling import resubmit, set_replicas
 from ..remedies.single_copies import scale_if_small
 
@@ -158,60 +170,85 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: the node's directory was copied without its storage.
 
     By hand: if the node leads the stream, do not restart it yet: it could win with a part of the messages. First make a
-    node with all files the leader. Then restart the node that lacks the files. If the files are missing on all nodes,
-    back up the stream before any restart: its server still has the deleted files open.
+    node with all files the leader. Then restart the node that lacks the files. If the leader is unknown, or for an
+    interest or work queue stream, stop the node for 30 s and move the stream's Raft log aside. If the files are missing
+    on all nodes, back up the stream before any restart: its server still has the deleted files open.
 
     Verify: the directory is there, and `nats stream info STREAM` shows every replica current.
     """
-    held = yield from require(cluster, lambda node: node.stream_directories)
-    yield from gaps_of(cluster, Kind.STREAMS)
-    listed = set(held) | {node.name for node in cluster.nodes if is_absent(node.stream_directories)}
-    places = {node.name: node.stream_directories.where for node in cluster.nodes}
-    unlisted = {
-        node.name: accounts for node in cluster.nodes if (accounts := unlisted_accounts(node.stream_directories))
-    }
-    listed_at = {node.name: read_at(cluster, node.stream_directories) for node in cluster.nodes}
-    led = _led_without_files(cluster)
-    has_log = any(stream.assigned for stream in cluster.streams)
-    every_led = frozenset[StreamKey]().union(*led.values())
-    for stream in cluster.streams:
-        if listed <= stream.directories:
-            continue  # nearly all
-        is_led = StreamKey(stream.account, stream.name) in every_led
-        # which node has a stream of one replica is known from its server alone
-        is_unassigned = has_log and not stream.assigned and stream.state is None
-        if not stream.config.is_file or (stream.config.num_replicas == 1 and not is_led) or is_unassigned:
-            continue
-        listing_nodes = listed.difference(node for node, accounts in unlisted.items() if stream.account in accounts)
-        expected = _expected_directories(cluster, stream, listing_nodes)
-        absent = (expected & listing_nodes) - stream.directories
-        lacking = tuple(name for name in sorted(absent) if not is_new(stream.state, listed_at[name]))
-        if not lacking:
-            continue
+    yield from gaps_of(cluster, Kind.STREAM_DIRECTORIES, Kind.STREAMS)
+    led, missing = _led_without_files(cluster), tuple(_missing_directories(cluster))
+    rejoin = _rejoin(cluster, missing)
+    for stream, lacking, unread in missing:
+        have = sorted(stream.directories)
+        state = f"only {listing(have)} {verb(len(have), 'has', 'have')} its files" if have else "no node has its files"
+        if unread:
+            state = f"{listing(lacking)} {verb(len(lacking), 'has', 'have')} no files of it. "
+            state += f"The store of {listing(unread)} was not read"
+        remedies = _directory_remedies(cluster, stream, lacking, unread, sum(len(led.get(it, ())) for it in lacking))
+        nodes = [node_of(cluster, name) for name in lacking]
+        if not all(isinstance(each.jetstream, Seen) or each.is_down for each in nodes) and (have or unread):
+            first = rejoin or (_read_stores if unread else _ask_servers)(lacking)
+            remedies = (first, *(each for each in remedies if each.action and stream.by_leader))
+        elif rejoin and retention.removes_acknowledged(stream.config) and stream.listed_by.intersection(lacking):
+            # after a plain restart, such a copy can be current with a part of the messages
+            remedies = (rejoin,)
         yield Finding(
             title=f"The files of stream {stream.name} are missing on {listing(lacking)}",
-            detail=(
-                f"The stream has {plural(stream.config.num_replicas, 'replica')}, but "
-                + (
-                    f"only {listing(sorted(stream.directories))} {verb(len(stream.directories), 'has', 'have')} its "
-                    "files."
-                    if stream.directories
-                    else "no node has its files."
-                )
-            ),
+            detail=f"The stream has {plural(stream.config.num_replicas, 'replica')}, but {state}.",
             subject=subject_of(stream),
             nodes=lacking,
             evidence=tuple(
                 EvidenceEntry(
                     node,
-                    places[node],
+                    node_of(cluster, node).stream_directories.where,
                     f"{short_key(stream.account)}/streams/{stream.name}/",
-                    "present" if node in stream.directories else "missing",
+                    "missing" if node in lacking else "present",
                 )
-                for node in sorted(expected & listing_nodes)
+                for node in sorted((*lacking, *have))
             ),
-            remedies=_directory_remedies(cluster, stream, lacking, sum(len(led.get(node, ())) for node in lacking)),
+            remedies=remedies,
         )
+
+
+_Missing = tuple[Stream, tuple[str, ...], tuple[str, ...]]
+"""A stream, its members that lack its directory, and those whose store was not read."""
+
+
+def _missing_directories(cluster: Cluster) -> Iterator[_Missing]:
+    stores = {node.name: node.stream_directories for node in cluster.nodes}
+    listed = {name for name, each in stores.items() if isinstance(each, Seen) or is_absent(each)}
+    unlisted = {name: accounts for name, each in stores.items() if (accounts := unlisted_accounts(each))}
+    has_log = any(stream.assigned for stream in cluster.streams)
+    for stream in cluster.streams:
+        if listed <= stream.directories or not stream.config.is_file:
+            continue  # nearly all
+        is_placed = stream.by_leader or stream.assigned
+        if not is_placed and (stream.config.num_replicas == 1 or (has_log and stream.state is None)):
+            continue
+        read = listed.difference(node for node, accounts in unlisted.items() if stream.account in accounts)
+        absent = _expected_directories(cluster, stream, read) - stream.directories
+        if lacking := sorted(it for it in absent & read if not is_new(stream.state, read_at(cluster, stores[it]))):
+            yield stream, tuple(lacking), tuple(sorted(absent - read))
+
+
+def _rejoin(cluster: Cluster, missing: tuple[_Missing, ...]) -> Remedy | None:
+    """Return one remedy for all missing directories, if they are on one node: its stop concerns each of them."""
+    nodes = {name for _, lacking, unread in missing for name in (*lacking, *unread)}
+    if len(nodes) != 1 or len(missing) > MOST_STREAMS:
+        return None
+    return rejoin_empty(cluster, node_of(cluster, *nodes), [stream for stream, _, _ in missing])
+
+
+def _ask_servers(lacking: Iterable[str]) -> Remedy:
+    title = (
+        f"Find out which copies are complete, with the system account. Do not restart {listing(lacking)} before that"
+    )
+    return Remedy(title, (), needs_system_account=True)
+
+
+def _read_stores(lacking: Iterable[str]) -> Remedy:
+    return Remedy(f"Find out which nodes have the files. Do not restart {listing(lacking)} before that", (READ_ALL,))
 
 
 def _led_without_files(cluster: Cluster) -> Mapping[str, frozenset[StreamKey]]:
@@ -233,10 +270,14 @@ def _led_without_files(cluster: Cluster) -> Mapping[str, frozenset[StreamKey]]:
     return {name: frozenset(streams) for name, streams in found.items()}
 
 
-def _directory_remedies(cluster: Cluster, stream: Stream, nodes: tuple[str, ...], led: int) -> tuple[Remedy, ...]:
+def _directory_remedies(
+    cluster: Cluster, stream: Stream, nodes: tuple[str, ...], unread: tuple[str, ...], led: int
+) -> tuple[Remedy, ...]:
     leader = by_server_name(cluster).get(stream.state.leader) if stream.state is not None and stream.by_leader else None
-    if leader is not None and leader.name in nodes:
-        return (_from_whole_copy(cluster, stream, nodes, led),)
+    if leader.name in nodes if leader is not None else not stream.directories:
+        return (
+            _read_stores(nodes) if unread and not stream.directories else _from_whole_copy(cluster, stream, nodes, led),
+        )
     fetch = restart(nodes, "it then copies the stream from its leader")
     if stream.listed_by & set(nodes):
         # a server that lost the files under it fails to write any configuration into them until it is restarted
@@ -291,7 +332,7 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
             # it is deleted only after the backup has succeeded
             back_up_stream(cluster, key),
             replace(nats("stream", "rm", name=stream.name, options=("-f",)), is_joined=True),
-            restore_stream(cluster, key),
+            restore_stream(cluster, key, stream.config.num_replicas),
         ),
         Risk.DESTRUCTIVE,
     )

@@ -242,7 +242,7 @@ class NodeShell(Struct, frozen=True):
             'set -e; [ -e "$2" ] || { [ "$3" = new ] && [ ! -e "$2.undone" ]; } || exit 0; '
             'if [ -e "$1" ]; then u="$2.undone"; n=1; '
             'while [ -e "$u" ]; do n=$((n+1)); u="$2.undone-$n"; done; mkdir -p -- "$(dirname -- "$2")"; '
-            'mv -- "$1" "$u"; fi; [ ! -e "$2" ] || mv -- "$2" "$1"'
+            'mv -- "$1" "$u"; fi; [ "$3" != new ] || rmdir -- "$2" 2>/dev/null || :; [ ! -e "$2" ] || mv -- "$2" "$1"'
         )
         await self.run(script, path, kept, "new" if is_new else "", what=f"restore {path}")
 

@@ -36,11 +36,10 @@ FAULTS = {name: each for name, each in EXPECTED.items() if name not in ON_ONE_HO
     "dead-host": Expected("QU002", "error", lambda _: "quorum"),
 }
 
-SAME = {"route-partition": "RT003", "dead-host": "QU004"}
-"""The same fault as it looks from its own node."""
+SAME = {"route-partition": "RT003", "dead-host": "QU004", "absent-replica": "JS002"}
+"""The same fault as it looks from its own node, or in the stores."""
 
 SYMPTOMS = {
-    "absent-replica": {"JS002"},
     "certificate-host": {"LG004"},
     "config-pitfall": {"CF009"},
     "foreign-jwt": {"AC009"},

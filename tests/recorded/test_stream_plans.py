@@ -54,3 +54,27 @@ def test_the_meta_log_gives_the_same_removal_as_the_leader() -> None:
     )
     assert not isinstance(stored, Refusal)
     assert stored == reported
+
+
+def test_a_store_that_was_not_read_may_have_the_files() -> None:
+    (finding,) = judge("JS002", seen("missing-stream-directory", "symphony-seed-its-node")).findings
+    assert finding.detail.endswith("The store of node1 and node3 was not read.")
+    assert [each.lines for each in finding.remedies] == [("symphony-doctor run --ssh",)]
+
+
+def test_the_only_copy_is_restored_with_the_replicas_that_it_had() -> None:
+    """Its account has no tier for three."""
+    (finding,) = recording("kept/single-copy-without-files").diagnose("020").findings("JS002")
+    assert "--replicas 1" in finding["remedies"][0]["commands"][-1]
+
+
+@pytest.mark.parametrize("fault", ["removed-node-runs", "replica-not-replaced"])
+def test_the_meta_log_shows_the_same_missing_members_as_the_servers(fault: str) -> None:
+    (stored,), (reported,) = (judge("JS018", it).findings for it in (seen(fault), seen(fault, "system-account-ssh")))
+    assert (stored.title, stored.remedies[0].action) == (reported.title, reported.remedies[0].action)
+
+
+@pytest.mark.parametrize(("fault", "code"), [("duplicate-server-name", "JS007"), ("wizard-per-node", "JS006")])
+def test_the_peer_of_a_running_server_is_not_given_up(fault: str, code: str) -> None:
+    (finding,) = judge(code, cluster_of(read_bundle(recording(f"lab/{fault}").bundle("nats")).snapshot)).findings
+    assert not any(each.action for each in finding.remedies)

@@ -223,7 +223,7 @@ async def _contents(every: Sequence[_Executable], action_io: ActionIO) -> list[M
 
 
 async def _replaced(
-    every: Iterable[_Executable], contents: Iterable[Mapping[str, bytes]], action_io: ActionIO
+    every: Sequence[_Executable], contents: Iterable[Mapping[str, bytes]], action_io: ActionIO
 ) -> tuple[Replaced, ...]:
     """Return the paths that a procedure replaces, once for each host, in their state before the first step."""
     found: dict[tuple[str, str], Replaced] = {}
@@ -234,7 +234,9 @@ async def _replaced(
         if isinstance(each, Move):
             node = action_io.node(name)
             path = node.path(each.path)
-            found.setdefault((node.host, path), Replaced(name, path, node.path(_marked(each.target, mark))))
+            # a directory that is made only so that the move succeeds belongs to root, and must not come back
+            is_new = MakeDirectory(each.path, node=name) in every and not await node.exists(path)
+            found.setdefault((node.host, path), Replaced(name, path, node.path(_marked(each.target, mark)), is_new))
         elif isinstance(each, CopyFiles):
             path = action_io.node(name).path(_marked(each.target, mark))
             new[path] = f"{path}.copy-{mark}"

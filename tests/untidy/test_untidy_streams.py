@@ -1,0 +1,52 @@
+"""Repairs of single streams by ``fix``, on untidy data and under load."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from pathlib import Path
+
+import pytest
+
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.leadership import move_leader
+from symphony_doctor.lab import layout
+from tests.support.program import PROGRAM, lab_service
+from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.untidy import audit, clients, commands, site
+
+pytestmark = pytest.mark.cluster
+
+LED = ("ORDERS", "EVENTS", "JOBS", "KV_prices", "COPY")
+FOLLOWED = ("HOLES", "OBJ_files", "ARCHIVE")
+
+
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
+def test_missing_directories_come_back_without_any_account(tmp_path: Path, version: str) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
+            await commands.run(commands.fix(one))
+            await audit.expect_losses_in_memory(one)
+            async with one.lab.client("alice") as client:
+                account = JetStream(client)
+                # the only copy of a consumer would be deleted with the directory
+                single = await account.find_consumer("ORDERS", "single")
+                name = min({"node2", "node3"} - {single.cluster.leader})
+                for each in (*LED, *FOLLOWED):
+                    assert await move_leader(account, each, to=name if each in LED else "node1", seconds=120)
+            store = one.lab.node(name).directory / layout.STORAGE / "jetstream" / one.lab.keys.users[0].key / "streams"
+            command = [str(PROGRAM), "fix", *(f"--node={each.directory}" for each in one.lab.nodes), "--no-seeds"]
+            command += ["--select=JS002", "--restart", "--yes", f"--yes-destructive={name}"]
+            command += ["--service", lab_service(one.root), f"--journal={one.root / 'journal'}"]
+            async with clients.busy(one):
+                for each in (*LED, *FOLLOWED):
+                    shutil.rmtree((store / each).rename(tmp_path / each))
+                done = await commands.run(command)
+            assert done.status == 0
+            assert all((store / each / "meta.inf").exists() for each in (*LED, *FOLLOWED))
+            # with interest retention, a restarted replica can miss an acknowledgement
+            one.records["alice", "EVENTS"].may_keep_more = True
+            assert await audit.after_change(one) == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
