@@ -61,6 +61,8 @@ class SystemKey(Struct, frozen=True):
     jwt: Jwt
     operator: str
     seconds: float
+    former: Jwt | None = None
+    """the JWT without the key, if this call has added it"""
 
     def __repr__(self) -> str:
         """Return a representation without secrets."""
@@ -79,7 +81,7 @@ class SystemKey(Struct, frozen=True):
 
     def with_key(self) -> SystemKey:
         """Return a copy whose JWT lists the doctor's key. A new salt keeps the users of a removed key invalid."""
-        return self if self.seed else self._reissued(secrets.token_hex(8))
+        return self if self.seed else replace(self._reissued(secrets.token_hex(8)), former=self.jwt)
 
     def _reissued(self, salt: str) -> SystemKey:
         """Return a copy whose JWT has the key derived from ``salt`` instead of the current one; none if it is empty."""
@@ -165,8 +167,10 @@ class SystemKey(Struct, frozen=True):
                 found = await self._newest(client, len(through))
             except JwtChangeError as error:
                 raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
+            # the other servers still have the former JWT, and would look outdated beside a new one
+            jwt = self.former if self.former and found is self else found._reissued("").jwt  # noqa: SLF001
             # no response can come: the servers close the connections of the removed key
-            await client.change_all(resolvers.UPDATE, found._reissued("").jwt.text.encode(), 1)  # noqa: SLF001
+            await client.change_all(resolvers.UPDATE, jwt.text.encode(), 1)
         async for _ in poll(_SPREADS_WITHIN, every=0.5):
             if not (through := await self.accepting()):
                 return

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from msgspec.structs import replace
+
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
@@ -53,7 +55,7 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
     if is_cut_off(cluster, node):
         return f"{name} is cut off, so it could not pass the key on"
     found = gate.without_consent((name,), operation, consent_to_restart(cluster, node, pauses=pauses))
-    return f"{name} must not {operation} now. {found[0].text}" if found else ""
+    return f"{name} must not {operation} now. {replace(found[0], advice='').sentence}" if found else ""
 
 
 def is_cut_off(cluster: Cluster, node: Node) -> bool:

@@ -14,6 +14,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.words import plural
+from symphony_doctor.safety.blind_restart import is_cut_off
 from symphony_doctor.workflows.next_command import has_other_hosts
 
 
@@ -39,9 +40,11 @@ def diagnosis(frame: Frame) -> str:
 
 
 def with_ssh(frame: Frame, refusal: Refusal, options: Iterable[str] = ()) -> str:
-    """Return why no node can take the key, and the command that reaches one that can."""
+    """Return why no node can take the key, and the command that reaches another one or shows the fault."""
+    is_faulty = any(each.is_down or is_cut_off(frame.cluster, each) for each in frame.cluster.nodes)
+    more = f". To find the cause, run:\n  {diagnosis(frame)}" if is_faulty else ""
     helps = ssh_option(frame) and unread_takers(frame.cluster, frame.access)
-    return f"{refusal.reason}. {offer(frame, ('--ssh', *options))}" if helps else refusal.reason
+    return f"{refusal.reason}. {offer(frame, ('--ssh', *options))}" if helps else f"{refusal.reason}{more}"
 
 
 def needing_keys(frame: Frame, accounts: Iterable[str]) -> set[str]:

@@ -35,7 +35,6 @@ from symphony_doctor.join.undo import (
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.gate import OUTAGE
@@ -47,7 +46,7 @@ from symphony_doctor.workflows.access_step import (
 )
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.join_checks import check_plan, check_stops
-from symphony_doctor.workflows.join_survey import system_user_of
+from symphony_doctor.workflows.join_survey import start_with_key, system_user_of
 
 _HEALTHY_WITHIN = 60.0
 _SHOWN = 20
@@ -105,8 +104,7 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
         if not any(each.is_up for each in alone.nodes):
             # alone it has no quorum, and deletes nothing
             await change.stop(others, OUTAGE)
-            if system is not None or outer.access.has_key(system_account(alone) or "", alone):
-                await change.start(primary)
+            await (start_with_key(primary, frame) if system is None else change.start(primary))
         if system is None:
             frame.request = replace(frame.request, credentials=await system_user_of(primary, frame))
         status = await join(JoinRequest(named, {}), frame)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from symphony_doctor.changes import system_key
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user, with_working_directory
+from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account
 from symphony_doctor.join.configuration import read_nodes
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.keys import system_account
@@ -60,8 +62,7 @@ def has_unfinished_key(frame: Frame) -> bool:
 
 async def system_user_of(primary: NodeShell, frame: Frame, replaced: Sequence[str] = ()) -> Credentials:
     """Return a user of the primary's system account, which gets its key first if needed. Raises ``RepairRefused``."""
-    alone = frame.at(replace(frame.request, directories=(primary.place,), servers=()))
-    alone.options, alone.checks = replace(frame.options, services={"": primary.filled(primary.service)}), ()
+    alone = _alone(primary, frame)
     propose_keys(alone)
     cluster = await alone.observe()
     then = "Then join the nodes. Unless they extend a cluster, Symphony is unavailable while its storage is copied."
@@ -70,6 +71,21 @@ async def system_user_of(primary: NodeShell, frame: Frame, replaced: Sequence[st
     await get_system_account(alone, then, accounts, lost=lost, is_alone=True)
     frame.is_confirmed = alone.is_confirmed
     return await system_user(alone.access, alone.cluster)
+
+
+async def start_with_key(primary: NodeShell, frame: Frame) -> None:
+    """Start a primary whose peers are down. Its system account gets the key with that start, if needed."""
+    alone = _alone(primary, frame)
+    lacks = lacks_system_account(await alone.observe(), alone.access)
+    plan = KeyPlan(primary.name, is_extra=False, lines=(), spreads=False)
+    async with alone.change("") as change, adding_key(change, plan) if lacks else nullcontext():
+        await change.start(primary)
+
+
+def _alone(primary: NodeShell, frame: Frame) -> Frame:
+    alone = frame.at(replace(frame.request, directories=(primary.place,), servers=()))
+    alone.options, alone.checks = replace(frame.options, services={"": primary.filled(primary.service)}), ()
+    return alone
 
 
 async def unnamed_peers(
