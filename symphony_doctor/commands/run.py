@@ -334,7 +334,8 @@ def diagnose(
     known, problems = new_secrets(), not_loaded(loaded)
 
     def marked(report: Report) -> Report:
-        return replace(report, is_narrowed=len(report.results) < len(loaded.checks))
+        # `verify` selects its checks itself, and has a verdict of its own
+        return replace(report, is_narrowed=request.verification is None and len(report.results) < len(loaded.checks))
 
     async def run_checks(request: Request, **options: Any) -> Report:  # noqa: ANN401 - passed on
         return marked(await diagnose_cluster(request, checks, known, problems=problems, **options))

@@ -32,7 +32,7 @@ def _without_diagnosis(report: Report) -> str:
     if offer := _first_offer(report):
         return " ".join(offer)
     if len(down_nodes(report)) == len(report.nodes):
-        return "To see the rest, run the doctor with --ssh on a node that is up."
+        return "To see the rest, run the doctor as root on another node."
     if found := next((each for each in report.roots if each.severity > Severity.INFO), None):
         return f"Next: Resolve {one_line(found.code)} as described above. Then diagnose again."
     if report.is_narrowed:
@@ -41,6 +41,8 @@ def _without_diagnosis(report: Report) -> str:
         return f"To see more, with one restart of a node: {shell_line(*report.credentials_command)}"
     if unread := _unread(report):
         return f"To see the rest, run the doctor as root on {unread}."
+    if report.is_unproven or report.is_interrupted:
+        return "Next: Find out with -v what could not be read. Then diagnose again."
     return "No node may restart now for the system account. A monitoring port shows more."
 
 

@@ -31,13 +31,14 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     reading = _to_read_nodes(gaps, cluster, request)
     making = _to_add_key(report, cluster, request) if Reason.NO_CREDENTIALS in reasons else ()
     command = reading or _to_log_in(report, reasons, cluster, request) or making
+    report = replace(report, next_command=command, next_reads_nodes=bool(reading))
+    if request.verification is not None or not request.network:
+        return report
     is_unread = any("files" not in node.sources and node.name not in down for node in report.nodes)
     # a node that is down and not set up does not know its peers
     is_alone = all(node.is_down and isinstance(node.nats_config, Missing) for node in cluster.nodes)
-    report = replace(
-        report, lacks_access=request.network and (Reason.NO_CREDENTIALS in reasons or is_unread or is_alone)
-    )
-    return replace(report, next_command=command, next_reads_nodes=bool(reading), credentials_command=making)
+    is_lacking = Reason.NO_CREDENTIALS in reasons or is_unread or is_alone
+    return replace(report, lacks_access=is_lacking, credentials_command=making)
 
 
 def _to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
@@ -67,9 +68,9 @@ def _to_log_in(report: Report, reasons: set[Reason | None], cluster: Cluster, re
 
 
 def _to_add_key(report: Report, cluster: Cluster, request: Request) -> tuple[str, ...]:
-    """Return `credentials` if a node may restart for it. Errors come first: `fix` gets its own access."""
+    """Return `credentials` if a node may restart for it. Problems come first: `fix` gets its own access."""
     command = credentials_command(cluster, request)
-    if not command or report.is_interrupted or any(each.severity > Severity.WARNING for each in report.findings):
+    if not command or report.is_interrupted or any(each.severity > Severity.INFO for each in report.findings):
         return ()
     from symphony_doctor.safety.blind_restart import lacking_files, restart_obstacle
     from symphony_doctor.safety.gate import Gate

@@ -114,7 +114,7 @@ def test_a_watched_cluster_is_captured_when_a_node_dies(start: Callable[..., Lab
     with subprocess.Popen([*command, "--select", "QU"], stdout=subprocess.PIPE, text=True) as process:
         (hung := threading.Timer(300, process.kill)).start()
         try:
-            next(line for line in process.stdout if "Healthy" in line)
+            next(line for line in process.stdout if " passed" in line)
             asyncio.run(lab.stop_node("node2", kill=True))
             capture = Path(next(line for line in process.stdout if " Captured " in line).split()[-1])
         finally:

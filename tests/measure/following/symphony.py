@@ -22,7 +22,7 @@ Key = tuple[Name, str]
 """A bucket, and the subject of a message that it has acknowledged. No subject is written twice."""
 
 UNAVAILABLE = (LabError, nats.errors.Error, OSError)
-_PAUSE = 0.2
+_PAUSE = 0.33
 
 
 @contextlib.contextmanager
