@@ -11,6 +11,7 @@ from symphony_doctor.internal_api import retention, timing
 from ..common.wording import account_words
 from .commands import nats
 from .recreating import recreate_mirror
+from .requests import with_request
 from .scaling import edit_stream, is_plain_bucket
 
 _LARGEST = 64 * 2**20
@@ -24,32 +25,37 @@ def copy_again(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
     """Delete a mirror and create it again."""
     first = "Back up the mirror, delete it" if mirror.config.is_file else "Delete the mirror"
     consumers = " and its consumers" if mirror.state is not None and mirror.state.consumers else ""
-    return Remedy(
+    by_hand = Remedy(
         f"{first} and create it again. It loses the messages that {origin.name} does not have{consumers}. "
         f"{_login(cluster, mirror)}",
         recreate_mirror(cluster, mirror),
         Risk.DESTRUCTIVE,
     )
+    return with_request(by_hand, "recreate-mirror", mirror)
 
 
 def purge_removed(cluster: Cluster, mirror: Stream, origin: Stream, first_sequence: int) -> Remedy:
     """Remove the messages before the origin's first one. `nats stream purge` would ask a question for a bucket."""
-    return Remedy(
+    by_hand = Remedy(
         f"If the messages were removed from {origin.name} on purpose, purge them from the mirror too. It may have "
         f"their only copy. {_login(cluster, mirror)}",
         (Nats(("req", f"$JS.API.STREAM.PURGE.{mirror.name}", f'{{"seq":{first_sequence}}}')),),
         Risk.DESTRUCTIVE,
     )
+    return with_request(by_hand, "purge", mirror, seq=first_sequence)
 
 
 def expire_alike(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
     """Give the mirror of a bucket the TTL of that bucket."""
-    return Remedy(
+    ttl = int(retention.limit(origin.config, "max_age"))
+    window = {"duplicate_window": ttl} if ttl < retention.number(mirror.config, "duplicate_window") else {}
+    by_hand = Remedy(
         f"Give the mirror the TTL (max_age) of {origin.name}. It then removes the expired keys, of which it has the "
         f"only copy. {_login(cluster, mirror)}",
-        (set_ttl(mirror.config, int(retention.limit(origin.config, "max_age"))),),
+        (set_ttl(mirror.config, ttl),),
         Risk.DESTRUCTIVE,
     )
+    return with_request(by_hand, "update", mirror, max_age=ttl, **window)
 
 
 def set_ttl(mirror: StreamConfig, nanoseconds: int) -> Nats:
@@ -66,18 +72,20 @@ def set_ttl(mirror: StreamConfig, nanoseconds: int) -> Nats:
 def accept_alike(cluster: Cluster, stream: Stream, origin: Stream) -> Remedy:
     """Let a stream accept messages as large as those of its origin."""
     size = int(min(_LARGEST, retention.limit(origin.config, "max_msg_size")))
-    return Remedy(
+    by_hand = Remedy(
         f"Raise max_msg_size, so that each message of {origin.name} fits. {_login(cluster, stream)}",
         (edit_stream(stream.name, stream.config, "--max-msg-size", size),),
     )
+    return with_request(by_hand, "update", stream, max_msg_size=size)
 
 
 def reconnect(cluster: Cluster, stream: Stream) -> Remedy:
     """Make a replicated stream connect to its origins again, which each new leader does."""
-    return Remedy(
+    by_hand = Remedy(
         f"Make the stream elect a new leader, which connects to the origin again. {_login(cluster, stream)}",
         (nats("stream", "cluster", "step-down", name=stream.name, options=("-f",)),),
     )
+    return with_request(by_hand, "step-down", stream)
 
 
 def _login(cluster: Cluster, stream: Stream) -> str:

@@ -10,6 +10,7 @@ from ..common.consumers import Reader, consumer_info
 from ..common.wording import account_words
 from .commands import nats, option
 from .recreating import recreate_consumer
+from .requests import with_request
 
 _RESETS = 4
 """The API level from which on a server can reset a consumer (2.14)."""
@@ -28,23 +29,25 @@ def deliver_again(cluster: Cluster, reader: Reader, first: str = "") -> Iterator
         return
     if reader.delivery.policy == "all" and _can_reset(cluster):
         options = ("--sequence", str(max(1, reader.state.first_sequence)), "-f")
-        yield Remedy(
+        by_hand = Remedy(
             f"{first}Reset consumer {consumer.name} to the first message of the stream.{repeats} {login}",
             (
                 replace(
                     nats("consumer", "reset", consumer.stream, name=consumer.name, options=options), version="0.4.0"
                 ),
             ),
-            Risk.DISRUPTIVE,
+            Risk.DESTRUCTIVE,
         )
+        yield with_request(by_hand, "reset-consumer", consumer)
     # a stream with interest retention removes its messages together with their consumer
     if reader.delivery.policy == "all" and policy != "interest":
-        yield Remedy(
+        by_hand = Remedy(
             f"{first}Delete consumer {consumer.name} and create it again with the same configuration. Restart its "
             f"client if that does not reconnect.{repeats} {login}",
             recreate_consumer(cluster, consumer),
-            Risk.DISRUPTIVE,
+            Risk.DESTRUCTIVE,
         )
+        yield with_request(by_hand, "recreate-consumer", consumer)
     if policy != "workqueue":
         filters = (word for each in reader.delivery.filters for word in option("--filter", each))
         second = ("--pull", "--deliver", "all", "--ack", "explicit", "--defaults", *filters)

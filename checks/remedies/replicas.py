@@ -147,10 +147,10 @@ def rejoin_empty(cluster: Cluster, node: Node, streams: Sequence[Stream]) -> Rem
     for each in sorted(groups):
         # a replica that never started has no log
         moves += MakeDirectory(f"{logs}/{each}"), MoveAside(f"{logs}/{each}", Aside(kept, f"/{each}"))
-    heading = "2. Wait for the elections, and move the Raft logs of the missing streams aside"
+    heading = "2. Move the Raft logs of the missing streams aside, and wait for the elections"
     return Remedy(
         f"Stop {node.name} until other nodes lead its streams, then let it copy the missing ones from them",
-        while_stopped((node.name,), *step(heading, Pause(int(timing.ELECTION)), *moves, node=node.name)),
+        while_stopped((node.name,), *step(heading, *moves, Pause(int(timing.ELECTION)), node=node.name)),
         Risk.DISRUPTIVE,
     )
 
@@ -171,6 +171,9 @@ def refill(cluster: Cluster, stream: Stream) -> Remedy:
         + f"Use credentials of account {owner(cluster, stream.account)}",
         tuple(commands),
         Risk.DISRUPTIVE,
+        "stream.refill",
+        (("account", stream.account), ("stream", stream.name)),
+        is_choice=True,
     )
 
 

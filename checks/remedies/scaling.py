@@ -188,6 +188,9 @@ def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy
     return Remedy(
         f"{what}, with credentials of account {account_words(cluster, stream.account)}",
         (scale(stream.account, stream.name, replicas, stream.config),),
+        action="stream.set-replicas",
+        parameters=(("account", stream.account), ("replicas", str(replicas)), ("stream", stream.name)),
+        is_choice=True,
     )
 
 

@@ -48,6 +48,7 @@ from ..common.subjects import selects_all, stored_subjects
 from ..common.wording import AT_RISK, account_words, by_server_name, listing, verb
 from ..remedies.commands import show
 from ..remedies.redelivery import deliver_again
+from ..remedies.requests import with_request
 from ..remedies.scaling import edit_stream
 
 _CAUSES = (*UNUSABLE, *AT_RISK)
@@ -405,9 +406,14 @@ def _removed(
         if skipped
         else EvidenceEntry(reader.node, "JSZ", f"a first sequence of at most {first}", str(last + 1)),
         remedies=(
-            Remedy(
-                f"Double {key}, so that the waiting messages stay. Then start the client, or add workers. {login}",
-                (_doubled(stream, key, value),),
+            with_request(
+                Remedy(
+                    f"Double {key}, so that the waiting messages stay. Then start the client, or add workers. {login}",
+                    (_doubled(stream, key, value),),
+                ),
+                "update",
+                stream,
+                **{key: 2 * value},
             ),
             *(
                 Remedy(

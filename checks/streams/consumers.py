@@ -48,6 +48,7 @@ from ..common.wording import (
     listing,
 )
 from ..remedies.commands import nats, option, report, show
+from ..remedies.requests import with_request
 
 _STARTED = 60.0
 """Seconds in which clients come back to a server that was restarted."""
@@ -184,25 +185,20 @@ def consumer_unhealthy(
 
 
 def _unhealthy(cluster: Cluster, consumer: Consumer, nodes: tuple[str, ...], what: str, actual: str) -> Finding:
-    can_step_down = bool(consumer.leader) and not consumer.stream.startswith(("-", "@"))
-    step_down = nats("consumer", "cluster", "step-down", consumer.stream, name=consumer.name)
+    login = f"with credentials of account {account_words(cluster, consumer.account)}"
+    remedy = Remedy(f"Check whether the consumer has a leader now, {login}", (consumer_info(consumer),))
+    if consumer.leader and not consumer.stream.startswith(("-", "@")):
+        step_down = nats("consumer", "cluster", "step-down", consumer.stream, name=consumer.name)
+        remedy = Remedy(f"Make the consumer elect a new leader, {login}", (step_down,))
+        if len(consumer.followers) > len(consumer.unheard):
+            remedy = with_request(remedy, "step-down-consumer", consumer)
     return Finding(
         title=f"Consumer {consumer.name} of stream {consumer.stream} {what}",
         detail=f"{plural(consumer.waiting, 'message')} {'is' if consumer.waiting == 1 else 'are'} waiting.",
         subject=consumer_subject(consumer),
         nodes=nodes,
         evidence=tuple(EvidenceEntry(node, "JSZ", "a healthy consumer", actual) for node in nodes),
-        remedies=(
-            Remedy(
-                (
-                    "Make the consumer elect a new leader"
-                    if can_step_down
-                    else "Check whether the consumer has a leader now"
-                )
-                + f", with credentials of account {account_words(cluster, consumer.account)}",
-                (step_down,) if can_step_down else (consumer_info(consumer),),
-            ),
-        ),
+        remedies=(remedy,),
     )
 
 

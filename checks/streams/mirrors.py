@@ -33,6 +33,7 @@ from ..common.samples import is_catching_up, seconds_between, states_before, tre
 from ..common.wording import account_words, by_server_name
 from ..remedies.commands import START, STOP, nats, show
 from ..remedies.mirrors import copy_again, reconnect
+from ..remedies.requests import with_request
 from ..remedies.restoring import restore_from_backup
 
 
@@ -171,11 +172,12 @@ def _copy_again(node: str) -> Remedy:
 
 
 def _delete_empty(stream: Stream, origin: str, account: str) -> Remedy:
-    return Remedy(
+    by_hand = Remedy(
         f"If {origin} is no longer needed, delete its empty mirror, with credentials of account {account}",
         (nats("stream", "rm", name=stream.name, options=("-f",)),),
         Risk.DESTRUCTIVE,
     )
+    return with_request(by_hand, "delete-empty", stream)
 
 
 def _since(server: Server | None, state: StreamState) -> float:

@@ -33,6 +33,7 @@ from symphony_doctor.internal_api import gaps_of, node_finding, require, retenti
 from ..common.streams import largest_reservations
 from ..common.wording import account_words
 from ..remedies.commands import REPORT_JETSTREAM, edit, push_commands, report
+from ..remedies.requests import with_request
 from ..remedies.scaling import edit_stream
 from ..remedies.starting import fatal_line
 
@@ -232,10 +233,15 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
             subject=Subject("stream", stream.name, stream.account),
             evidence=EvidenceEntry(state.leader, "JSZ", f"less than {most:g} % of {key} {limit}", f"{used}"),
             remedies=(
-                Remedy(
-                    "Raise the limit or remove data that is not needed, with credentials of account "
-                    f"{account_words(cluster, stream.account)}",
-                    (change,),
+                with_request(
+                    Remedy(
+                        "Raise the limit or remove data that is not needed, with credentials of account "
+                        f"{account_words(cluster, stream.account)}",
+                        (change,),
+                    ),
+                    "update",
+                    stream,
+                    **{key: 2 * limit},
                 ),
             ),
             severity=_severity(percent, full),

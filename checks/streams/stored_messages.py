@@ -216,8 +216,8 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
     remedies = rebuild(cluster, copies, node, list(ready.values())) if ready else ()
     for remedy in remedies:
         # the copy can have the only writes of a time when its node ran alone
-        is_loss = remedy.action is None and any(each.is_contested for each in ready)
-        yield replace(remedy, risk=Risk.DESTRUCTIVE) if is_loss else remedy
+        is_loss = remedy.action != "stream.move-leader" and any(each.is_contested for each in ready)
+        yield replace(remedy, risk=Risk.DESTRUCTIVE, action=None, parameters=()) if is_loss else remedy
     left = {each: vote for each, vote in votes.items() if each not in ready or not remedies}
     if waiting := [each.stream for each, vote in left.items() if vote is not None and vote.kept]:
         yield Remedy(

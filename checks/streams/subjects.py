@@ -31,6 +31,7 @@ from ..common.subjects import overlap, own_subjects
 from ..common.wording import account_words, listing, verb
 from ..remedies.commands import nats, show
 from ..remedies.nats_versions import keeping_settings
+from ..remedies.requests import with_request
 
 _OF_SYMPHONY = "cirata.services.>"
 """Symphony responds on these subjects in every account, through an import."""
@@ -107,15 +108,20 @@ def _takes_requests(cluster: Cluster, stream: Stream, taken: Sequence[tuple[str,
             ),
         ),
         remedies=(
-            Remedy(
-                "If the stream only records this traffic, turn off its acknowledgements. It continues to record, but "
-                f"clients that publish to it with JetStream would time out. {login}",
-                (
-                    keeping_settings(
-                        nats("stream", "edit", name=stream.name, options=("--no-ack", "-f")), stream.config
+            with_request(
+                Remedy(
+                    "If the stream only records this traffic, turn off its acknowledgements. It continues to record, "
+                    f"but clients that publish to it with JetStream would time out. {login}",
+                    (
+                        keeping_settings(
+                            nats("stream", "edit", name=stream.name, options=("--no-ack", "-f")), stream.config
+                        ),
                     ),
+                    Risk.DISRUPTIVE,
                 ),
-                Risk.DISRUPTIVE,
+                "update",
+                stream,
+                no_ack=True,
             ),
             Remedy(
                 f"Otherwise change the subjects of the stream, so that they leave out those of the service. {login}",

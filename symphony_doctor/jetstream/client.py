@@ -294,6 +294,15 @@ class JetStream(Connection, frozen=True):
         with ignoring(Code.NO_CONSUMER, Code.NO_CONSUMER_TO_UPDATE):
             await self._put_consumer("CREATE", stream, config, action="update")
 
+    async def delete_consumer(self, stream: str, name: str) -> None:
+        """Delete a consumer, if it exists."""
+
+        async def outcome() -> bool:
+            return await self.find_consumer(stream, name) is None
+
+        with ignoring(Code.NO_CONSUMER):
+            await self.change(f"$JS.API.CONSUMER.DELETE.{stream}.{name}", object, outcome=outcome)
+
     async def pause_consumer(self, stream: str, name: str, end: str | None) -> None:
         """Pause a consumer until a time, or resume it with ``None``, unless its client has deleted it."""
 

@@ -14,7 +14,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.remedies.actions import meta, streams
 from symphony_doctor.sources.bundle import read_bundle
-from symphony_doctor.testing import judge
+from symphony_doctor.testing import changed, judge
 from symphony_doctor.workflows.gather import cluster_of
 from tests.support.recordings import recording
 
@@ -78,3 +78,41 @@ def test_the_meta_log_shows_the_same_missing_members_as_the_servers(fault: str) 
 def test_the_peer_of_a_running_server_is_not_given_up(fault: str, code: str) -> None:
     (finding,) = judge(code, cluster_of(read_bundle(recording(f"lab/{fault}").bundle("nats")).snapshot)).findings
     assert not any(each.action for each in finding.remedies)
+
+
+def without(cluster: Cluster, node: str, stream: str) -> Cluster:
+    listed = cluster.node(node).stream_directories
+    kept = tuple(each for each in listed.value if each.name != stream)
+    return changed(cluster, node, stream_directories=replace(listed, value=kept))
+
+
+def test_a_node_without_files_is_stopped_only_if_the_others_have_all_of_theirs() -> None:
+    cluster = without(seen("config-split", "symphony-seed-ssh"), "node2", "KV_ext_jobs")
+    (remedy,) = {each.remedies[0] for each in judge("JS002", cluster).findings}
+    kinds = [type(each).__name__ for each in remedy.procedure if each.node == "node2"]
+    assert kinds == ["Stop", *["MakeDirectory", "MoveAside"] * 3, "Pause", "Start"]
+    for stream in ("KV_ext_jobs", "KV_ext_catalog"):
+        findings = judge("JS002", without(cluster, "node3", stream)).findings
+        assert {(it.needs_system_account, it.procedure) for each in findings for it in each.remedies} == {(True, ())}
+
+
+@pytest.mark.parametrize(
+    ("own", "others", "nodes"),
+    [
+        ((50, 90), (40, 60), [("node2",)]),
+        ((40, 60), (50, 90), [("node2",)]),
+        ((50, 60), (40, 90), []),  # read later
+        ((40, 90), (50, 60), []),  # behind
+        ((40, 1), (50, 90), []),  # catching up, at a gap
+        ((50, 60), (50, 90), []),  # the last message was deleted before it caught up
+        ((50, 90), (1, 1), []),  # created again between the readings
+    ],
+)
+def test_stores_show_another_history(own: tuple[int, int], others: tuple[int, int], nodes: list[object]) -> None:
+    """Each copy has its last sequence and the age of that message."""
+    cluster = seen("config-split", "symphony-seed-ssh")
+    for node in cluster.nodes:
+        store, (last, age) = node.store.value, own if node.name == "node2" else others
+        position = replace(store.positions[0], last_sequence=last, written_at=cluster.observed_at - age)
+        cluster = changed(cluster, node.name, store=replace(node.store, value=replace(store, positions=(position,))))
+    assert [each.nodes for each in judge("JS016", cluster).findings] == nodes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -21,8 +22,10 @@ LED = ("ORDERS", "EVENTS", "JOBS", "KV_prices", "COPY")
 FOLLOWED = ("HOLES", "OBJ_files", "ARCHIVE")
 
 
-@pytest.mark.parametrize("version", [NEWEST, MIDDLE, OLDEST])
-def test_missing_directories_come_back_without_any_account(tmp_path: Path, version: str) -> None:
+@pytest.mark.parametrize(
+    ("version", "end"), [(NEWEST, "whole"), (NEWEST, "killed"), (MIDDLE, "whole"), (OLDEST, "whole")]
+)
+def test_missing_directories_come_back_without_any_account(tmp_path: Path, version: str, end: str) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
             await commands.run(commands.fix(one))
@@ -38,9 +41,17 @@ def test_missing_directories_come_back_without_any_account(tmp_path: Path, versi
             command = [str(PROGRAM), "fix", *(f"--node={each.directory}" for each in one.lab.nodes), "--no-seeds"]
             command += ["--select=JS002", "--restart", "--yes", f"--yes-destructive={name}"]
             command += ["--service", lab_service(one.root), f"--journal={one.root / 'journal'}"]
+
+            async def moved() -> None:
+                while len([*one.lab.node(name).directory.glob("**/raft-logs.*/S-*")]) < len(LED + FOLLOWED):  # noqa: ASYNC110
+                    await asyncio.sleep(1)
+
             async with clients.busy(one):
                 for each in (*LED, *FOLLOWED):
                     shutil.rmtree((store / each).rename(tmp_path / each))
+                if end == "killed":
+                    assert (await commands.run(command, stop_when=moved)).status == -signal.SIGKILL
+                    command.append("--select=QU002")
                 done = await commands.run(command)
             assert done.status == 0
             assert all((store / each / "meta.inf").exists() for each in (*LED, *FOLLOWED))

@@ -59,6 +59,6 @@ def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> St
 
 async def stream_info(step: Step, action_io: ActionIO) -> StreamInfo:
     """Ask the leader for the stream of a step. Raises ``RepairRefused`` for a provisional step."""
-    if PROVISIONAL in step.parameters:
+    if step.is_provisional:
         raise RepairRefused(f"the state of stream {step['stream']} was not read. Use --system-key, or --creds")
     return await client_of(action_io).stream(step["stream"], patience=RESPONSE)

@@ -106,10 +106,10 @@ async def _undo_replicas(step: Step, before: Mapping[str, Any], action_io: Actio
     return await _scale(action_io, info, had)
 
 
-async def _scale(action_io: ActionIO, info: StreamInfo, wanted: int) -> str:
+async def _scale(action_io: ActionIO, info: StreamInfo, wanted: int, only_on: str = "") -> str:
     name = info.name
     action_io.began({"config": info.config})
-    await scaling.scale(client_of(action_io), name, wanted, info=info)
+    await scaling.scale(client_of(action_io), name, wanted, only_on=only_on, info=info)
     return f"{name} has {wanted} replica{'s' if wanted != 1 else ''}"
 
 
@@ -176,6 +176,27 @@ async def _apply_missing(step: Step, action_io: ActionIO) -> str:
     if (info.replicas, members) != (wanted, had):
         raise RepairRefused(f"the cluster changed since the plan: {step['stream']} has {members} replicas")
     return await _scale(action_io, info, wanted)
+
+
+def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    found = find_stream(parameters, cluster)
+    if isinstance(found, Refusal):
+        return found
+    account, wanted = cluster.account(found.account), found.config.num_replicas
+    if account is not None and min((each.replicas for each in account.token.tiers), default=0) > 1:
+        return Refusal("writes would fail while the stream has one replica. Add the tier R1 to its account first")
+    # the replicas that are replaced need not be current
+    state = found.state and replace(found.state, replicas=tuple(it for it in found.state.replicas if it.offline))
+    leader = state.leader if state else "its leader"
+    title, change = f"Copy stream {found.name} again from {leader}", f"replicas: {wanted} -> 1 -> {wanted}"
+    steps = _scaling("stream.refill", replace(found, state=state), cluster, (1, wanted), title, change)
+    if isinstance(steps, Refusal):
+        return steps
+    return tuple(replace(it, parameters=(*it.parameters, ("leader", leader)), risk=Risk.DISRUPTIVE) for it in steps)
+
+
+async def _apply_refill(step: Step, action_io: ActionIO) -> str:
+    return await _scale(action_io, await stream_info(step, action_io), int(step["replicas"]), step["leader"])
 
 
 def _is_member(stream: Stream, name: str) -> bool:
@@ -255,6 +276,15 @@ add_missing_replicas = Action(
     apply=_apply_missing,
     scales=True,
     why_no_undo="nothing to undo: the configuration did not change",
+)
+
+refill = Action(
+    name="stream.refill",
+    title="Replace the replicas of a stream by copies of its leader",
+    plan=_plan_refill,
+    apply=_apply_refill,
+    scales=True,
+    why_no_undo="the servers have deleted the former copies",
 )
 
 move_leader = Action(

@@ -35,6 +35,7 @@ from tests.measure.remedies.trial import diagnose
 from tests.support.background import end
 from tests.support.damaged_copies import MESSAGES, damage, fill
 from tests.support.diagnosing import Doctor
+from tests.support.fixing import Repairer
 from tests.support.servers import NEWEST, server_of
 
 pytestmark = pytest.mark.cluster
@@ -153,7 +154,8 @@ def test_dl001_near_miss_the_log_deletes_a_stream_whose_directory_is_still_there
     assert "GONE" in found["detail"]
 
 
-def test_each_node_has_the_only_whole_copy_of_another_stream(start: Callable[..., Lab]) -> None:
+@pytest.mark.parametrize("scaler", ["nats", "fix"])
+def test_each_node_has_the_only_whole_copy_of_another_stream(scaler: str, start: Callable[..., Lab]) -> None:
     """No node may lose its Raft logs: the printed steps move the leaders, and scale each stream by itself."""
     lab = start()
     streams = dict(zip(("FIRST", "SECOND", "THIRD"), NODES, strict=True))
@@ -171,8 +173,14 @@ def test_each_node_has_the_only_whole_copy_of_another_stream(start: Callable[...
             found = with_code(diagnose(lab, *SAMPLES), "JS016")
             if not found:
                 break
+            if scaler == "fix" and found[0]["remedies"][0]["action"] == "stream.refill":
+                made = Repairer(lab).fix("--yes", "--select", found[0]["id"], "--temporary-keys")
+                assert "were compared on each" in made.stdout, made.stdout + made.stderr
+                followed.add("Scale")
+                continue
             done = follow(there, found[0], found[0]["remedies"][0], editor)
             assert not done.problem
+            assert scaler == "nats" or not done.remedy.startswith("Scale")
             followed.add(done.remedy.split()[0])
             wait_healthy(lab)
         assert {"Make", "Scale"} <= followed

@@ -42,6 +42,23 @@ def changing_remedies() -> tuple[Recommended, ...]:
     return tuple(sorted(found, key=str))
 
 
+def requests_by_hand() -> set[str]:
+    """Return the remedies with a changing `nats` command and no action, apart from pushes of JWTs."""
+    source, found = _Source(), set()
+    for module, definitions in source.modules.items():
+        for name, body in definitions.items():
+            remedies = [each for each in ast.walk(body) if _is_call(each, "Remedy") and not _has_action(each)]
+            sending = sum(source.sends_request(module, each, body) for each in remedies)
+            if sending > sum(_is_call(each, "with_request") for each in ast.walk(body)):
+                found.add(name)
+    return found
+
+
+def _has_action(remedy: ast.AST) -> bool:
+    assert isinstance(remedy, ast.Call)
+    return len(remedy.args) > 3 or any(each.arg == "action" for each in remedy.keywords)
+
+
 def _code(definition: ast.AST) -> str | None:
     """Return the code of a check, which its decorator has."""
     for each in definition.decorator_list if isinstance(definition, ast.FunctionDef) else ():
@@ -103,6 +120,20 @@ class _Source:
                 if name in self.modules.get(place, {}):
                     found.append((place, name, self.modules[place][name]))
         return found
+
+    def sends_request(self, module: str, remedy: ast.AST, body: ast.AST) -> bool:
+        """Tell whether a remedy's commands, or the variables that they name, lead to a changing `nats` command."""
+        commands = _commands(remedy, body)
+        names = {each.id for each in ast.walk(commands) if isinstance(each, ast.Name)}
+        assignments = (each for each in ast.walk(body) if isinstance(each, ast.Assign))
+        starts = (commands, *(each.value for each in assignments if getattr(each.targets[0], "id", "") in names))
+        return any(
+            _is_call(each, "Nats") and "changes=False" not in ast.unparse(each)
+            for start in starts
+            for _, name, reached in self._reached(module, start)
+            if name != "push_commands"
+            for each in ast.walk(reached)
+        )
 
     def _changes(self, module: str, commands: ast.AST) -> bool:
         """Tell whether an expression leads to a step that changes something."""

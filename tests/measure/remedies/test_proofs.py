@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from .catalogue import changing_remedies, names_of
+from .catalogue import changing_remedies, names_of, requests_by_hand
 from .following import changes
 from .proofs import ELSEWHERE, NO_DATA, PROOFS, SAME
 from .scenarios import FAST, SCENARIOS
@@ -17,6 +17,22 @@ def test_every_remedy_that_changes_something_is_followed_in_a_scenario() -> None
     assert not unproven, (
         f"add a scenario that follows them, and name it in tests/measure/remedies/proofs.py: {sorted(unproven)}"
     )
+
+
+BY_HAND = {
+    "_purge": "it deletes all data of an account without a backup, and the alternative is to bring the account back",
+    "_save_open_files": "it restores a backup, which is the only copy for that time",
+    "adopt": "it races with the server's sweep; `fix` has cluster.join where that applies",
+    "back_up_and_restore": "it restores backups",
+    "share_identity": "only its variant that restores backups has requests",
+    "bring_back": "it needs a node that is down or removed; `fix` scales the streams when that node runs",
+    "scale_if_small": "it is the manual form of stream.set-replicas, for a stream whose node is down",
+    "deliver_again": "only an application can use its second consumer, which keeps messages until it is deleted",
+}
+
+
+def test_fix_can_send_every_request_of_a_remedy_but_these() -> None:
+    assert requests_by_hand() == BY_HAND.keys()
 
 
 def test_every_proof_is_of_a_remedy_and_has_its_scenario() -> None:

@@ -177,7 +177,7 @@ def test_js011_more_than_the_policy(nodes: int, count: int) -> None:
     assert ("but the cluster has only" in finding.title) is (count > nodes)
     assert finding.evidence[0].where == "JSZ"
     assert finding.remedies[0].lines == (f"nats kv edit jobs --replicas {replicas_wanted(nodes)}",)
-    assert finding.remedies[0].action is None
+    assert finding.remedies[0].is_choice or finding.remedies[0].action is None
 
 
 def test_js011_with_two_nodes_left_no_single_copy_is_recommended() -> None:

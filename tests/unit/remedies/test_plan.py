@@ -87,7 +87,7 @@ def test_all_actions_are_loaded() -> None:
         "account.copy",
         "account.push", "cluster.join", "config.copy-identity", "config.set", "meta.remove-peer", "meta.rescue",
         "nodes.procedure", "stream.add-missing-replicas", "stream.finish-scaling", "stream.move-leader",
-        "stream.resubmit", "stream.set-replicas",
+        "stream.refill", "stream.request", "stream.resubmit", "stream.set-replicas",
     ]  # fmt: skip
     assert ACTIONS.broken == ()
     for action in ACTIONS.actions.values():

@@ -19,7 +19,7 @@ from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, Step
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MoveAside, OkToStop
+from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, OkToStop
 from symphony_doctor.remedies.actions import procedure as actions
 from symphony_doctor.remedies.actions.procedure import is_procedure, parameters_of, procedure
 from symphony_doctor.remedies.step_io import StepIO
@@ -94,6 +94,15 @@ def planned(*commands: Command) -> Step:
     steps = procedure.plan(parameters_of(remedy), healthy(3))
     assert not isinstance(steps, Refusal), steps
     return steps[0]
+
+
+@pytest.mark.parametrize("path", ["storage", "absent"])
+def test_a_directory_that_is_made_only_to_be_moved_does_not_come_back(path: str, tmp_path: Path) -> None:
+    nodes, move = Nodes(tmp_path, "true"), MoveAside(path, Aside(path), node="node2")
+    step = planned(stop("node2"), MakeDirectory(path, node="node2"), move, start("node2"))
+    run(procedure.apply(step, nodes.step_io))
+    run(procedure.undo(step, nodes.before, nodes.step_io))
+    assert sorted(each.name for each in (tmp_path / "node2").iterdir()) == ["nats.config", "storage"]
 
 
 def test_a_procedure_is_carried_out_and_put_back_exactly(tmp_path: Path) -> None:

@@ -1,0 +1,179 @@
+"""The changes of one stream or consumer that a remedy can request, each with its last check and its way back."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec import Struct
+
+from symphony_doctor.jetstream import snapshots
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.leadership import move_leader
+from symphony_doctor.jetstream.responses import Config, ConsumerInfo, StreamInfo
+from symphony_doctor.model.action import RepairFailed, RepairRefused
+from symphony_doctor.safety.ledger import settings_changed
+
+
+class Target(Struct, frozen=True):
+    """The object and the ``values`` of a request. ``began`` journals a state, and ``backup`` returns a new path."""
+
+    client: JetStream
+    stream: str
+    consumer: str
+    values: Config
+    began: Callable[[Mapping[str, object]], None]
+    backup: Callable[[], Path]
+
+    async def consumer_info(self) -> ConsumerInfo:
+        """Return the consumer. Raises ``RepairRefused`` if it does not exist."""
+        if (info := await self.client.find_consumer(self.stream, self.consumer)) is None:
+            raise RepairRefused(f"the cluster changed since the plan: consumer {self.consumer} was deleted")
+        return info
+
+
+class Request(Struct, frozen=True):
+    """A kind of change. In ``title``, ``{}`` is the object; in ``subjects``, which follow ``$JS.``, the stream."""
+
+    title: str
+    effect: str
+    subjects: tuple[str, ...]
+    apply: Callable[[Target, StreamInfo], Awaitable[str]]
+    undo: Callable[[Target, Mapping[str, Any]], Awaitable[str]] | None = None
+    deletes: bool = False
+
+
+async def _update(target: Target, info: StreamInfo) -> str:
+    target.began({key: info.config.get(key) for key in target.values})
+    await target.client.update_stream(info.config | target.values)
+    return f"changed {', '.join(target.values)}"
+
+
+async def _undo_update(target: Target, before: Mapping[str, Any]) -> str:
+    info = await target.client.stream(target.stream)
+    now = {key: info.config.get(key) for key in before}
+    if not settings_changed(now, before):
+        return "the settings are as before"
+    if changed := settings_changed(now, target.values):
+        raise RepairRefused(f"{', '.join(changed)} changed after the repair")
+    # a server enforces a lower limit at once; the ages of the messages are not known here
+    used = {"max_msgs": info.state.messages, "max_bytes": info.state.bytes}
+    used |= {key: now.get(key) or 0 for key in ("max_age", "max_msgs_per_subject") if info.state.messages}
+    if exceeded := [key for key in used if 0 < (before.get(key) or 0) < used[key]]:
+        raise RepairRefused(f"the former {exceeded[0]} can delete messages. Lower it by hand if you accept that")
+    target.began(now)
+    await target.client.update_stream({**info.config, **before})
+    return f"restored {', '.join(before)}"
+
+
+async def _step_down(target: Target, info: StreamInfo) -> str:
+    group = (await target.consumer_info() if target.consumer else info).cluster
+    if all(each.offline for each in group.replicas):
+        raise RepairRefused("no other replica is online. Start its nodes first")
+    target.began({"leader": group.leader})
+    if not await move_leader(target.client, target.stream, target.consumer, away_from=group.leader):
+        raise RepairFailed(f"{group.leader} is still the leader")
+    return f"{group.leader} is no longer the leader"
+
+
+async def _purge(target: Target, info: StreamInfo) -> str:
+    target.began({"first_seq": info.state.first_seq})
+    await target.client.change(f"$JS.API.STREAM.PURGE.{target.stream}", object, target.values)
+    return "purged the messages"
+
+
+async def _delete_empty(target: Target, info: StreamInfo) -> str:
+    if info.state.messages:
+        raise RepairRefused(f"the cluster changed since the plan: {target.stream} has messages")
+    target.began({"config": info.config})
+    await target.client.delete_stream(target.stream, info)
+    return "deleted the stream"
+
+
+async def _recreate_mirror(target: Target, info: StreamInfo) -> str:
+    if not info.config.get("mirror"):
+        raise RepairRefused(f"the cluster changed since the plan: {target.stream} is not a mirror")
+    backup = target.backup() if info.config.get("storage") == "file" else None
+    if backup:
+        await snapshots.back_up(target.client, info, backup)
+    target.began({"config": info.config, "backup": str(backup or "")})
+    await target.client.delete_stream(target.stream, info)
+    await target.client.create_stream(info.config)
+    return "it copies its origin again" + (f"; the former messages are in {backup}" if backup else "")
+
+
+async def _restore_stream(target: Target, before: Mapping[str, Any]) -> str:
+    if await target.client.find_stream(target.stream):
+        raise RepairRefused(f"stream {target.stream} exists. To get the former one back, delete it first")
+    target.began({})
+    if before.get("backup"):
+        await snapshots.restore(target.client, before["config"], Path(before["backup"]))
+        return "restored the stream from its backup"
+    await target.client.create_stream(before["config"])
+    return "created the stream again, without its consumers"
+
+
+async def _reset_consumer(target: Target, info: StreamInfo) -> str:
+    target.began({"ack_floor": (await target.consumer_info()).ack_floor.stream_seq})
+    subject = f"$JS.API.CONSUMER.RESET.{target.stream}.{target.consumer}"
+    await target.client.change(subject, object, {"seq": max(1, info.state.first_seq)})
+    return "it starts at the first message"
+
+
+async def _recreate_consumer(target: Target, info: StreamInfo) -> str:
+    if info.config.get("retention") == "interest":
+        raise RepairRefused("the stream would delete its messages with the consumer. Create a second one by hand")
+    config = (await target.consumer_info()).config
+    config = config if config.get("durable_name") else config | {"name": target.consumer}
+    target.began({"config": config})
+    await target.client.delete_consumer(target.stream, target.consumer)
+    await target.client.create_consumer(target.stream, config)
+    return "created it again; restart its client if that does not reconnect"
+
+
+async def _restore_consumer(target: Target, before: Mapping[str, Any]) -> str:
+    if await target.client.find_consumer(target.stream, target.consumer):
+        raise RepairRefused("the consumer exists, and its former position cannot be restored")
+    target.began({})
+    await target.client.create_consumer(target.stream, before["config"])
+    return "created the consumer again"
+
+
+def _stream(*verbs: str) -> tuple[str, ...]:
+    return tuple(f"API.STREAM.{verb}.{{}}" for verb in ("INFO", *verbs))
+
+
+def _consumer(*verbs: str) -> tuple[str, ...]:
+    return (*_stream(), *(f"API.CONSUMER.{verb}.{{}}.*" for verb in ("INFO", *verbs)))
+
+
+_PAUSE: Final = "clients can wait for some seconds"
+_AGAIN: Final = "it delivers all stored messages again, also acknowledged ones"
+
+REQUESTS: Final = {
+    "update": Request("Change {}", "the other settings stay the same", _stream("UPDATE"), _update, _undo_update),
+    "step-down": Request("Elect a new leader of {}", _PAUSE, _stream("LEADER.STEPDOWN"), _step_down),
+    "purge": Request("Purge {}", "the messages before that sequence are lost", _stream("PURGE"), _purge, deletes=True),
+    "delete-empty": Request(
+        "Delete {}", "its consumers are lost", _stream("DELETE", "CREATE"), _delete_empty, _restore_stream, deletes=True
+    ),
+    "recreate-mirror": Request(
+        "Delete {} and create it again",
+        "it loses its consumers, and the messages that its origin lacks; a mirror on disk is backed up first",
+        (*_stream("DELETE", "CREATE", "SNAPSHOT", "RESTORE"), "SNAPSHOT.*.{}.>"),
+        _recreate_mirror,
+        _restore_stream,
+        deletes=True,
+    ),
+    "step-down-consumer": Request("Elect a new leader of {}", _PAUSE, _consumer("LEADER.STEPDOWN"), _step_down),
+    "reset-consumer": Request("Reset {}", _AGAIN, _consumer("RESET"), _reset_consumer, deletes=True),
+    "recreate-consumer": Request(
+        "Delete {} and create it again",
+        _AGAIN,
+        _consumer("DELETE", "CREATE", "DURABLE.CREATE"),
+        _recreate_consumer,
+        _restore_consumer,
+        deletes=True,
+    ),
+}
