@@ -139,6 +139,8 @@ def rejoin_empty(cluster: Cluster, node: Node, streams: Sequence[Stream]) -> Rem
     groups += (assignments[key].raft_group if key in assignments else "" for key in keys)
     if not isinstance(store, Seen) or not isinstance(system, Seen) or system.value not in store.value.accounts:
         return None
+    if any(map(_is_interest, streams)):
+        return None
     can_elect = all(2 * len(each.directories) > each.config.num_replicas for each in streams)
     if not can_elect or not all(map(_GROUP.fullmatch, groups)) or not all(each.is_up for each in cluster.nodes):
         return None
@@ -150,29 +152,38 @@ def rejoin_empty(cluster: Cluster, node: Node, streams: Sequence[Stream]) -> Rem
     heading = "2. Move the Raft logs of the missing streams aside, and wait for the elections"
     return Remedy(
         f"Stop {node.name} until other nodes lead its streams, then let it copy the missing ones from them",
-        while_stopped((node.name,), *step(heading, *moves, Pause(int(timing.ELECTION)), node=node.name)),
+        while_stopped(
+            (node.name,), *step(heading, *moves, node=node.name), *step(heading, Pause(int(timing.ELECTION)))
+        ),
         Risk.DISRUPTIVE,
     )
 
 
-def refill(cluster: Cluster, stream: Stream) -> Remedy:
-    """Make the replicas of a stream anew from the copy of its leader, without a restart."""
-    # new replicas of an interest stream drop what arrives before they have its consumers
-    is_interest = retention.setting(stream.config, "retention") == "interest"
+def _is_interest(stream: Stream) -> bool:
+    """Tell whether a new replica drops the messages that arrive before it has the consumers."""
+    return retention.setting(stream.config, "retention") == "interest"
+
+
+def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Remedy:
+    """Make the replicas of a stream anew from the copy of its leader, which ``source`` becomes first."""
     down, back = (
         replace(scale(stream.account, stream.name, each, stream.config), account=stream.account)
         for each in (1, stream.config.num_replicas)
     )
     # a server that is given the stream again before it has deleted its copy keeps the old messages
     commands: list[AnyStep] = [down, Pause(10), back]
+    leader = source.peer_name if source is not None else ""
+    if leader:
+        # servers before 2.11 elect any replica
+        commands[:0] = _step_down(stream, leader), *step(f"Repeat that until {leader} is the leader")
     return Remedy(
         f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back. "
-        + ("Stop its publishers first. " if is_interest else "")
+        + ("Stop its publishers first. " if _is_interest(stream) else "")
         + f"Use credentials of account {owner(cluster, stream.account)}",
         tuple(commands),
         Risk.DISRUPTIVE,
         "stream.refill",
-        (("account", stream.account), ("stream", stream.name)),
+        (("account", stream.account), ("leader", leader), ("stream", stream.name)),
         is_choice=True,
     )
 
@@ -199,15 +210,19 @@ def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> 
 
 def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:
     """Let a node lead. The next step waits for the next report: servers before 2.11 elect any replica."""
-    options = (*option("--preferred", node.peer_name), "-f")
     return Remedy(
         f"Make {node.name} the leader of {stream.name}, with credentials of account "
         f"{account_words(cluster, stream.account)}. Do not restart a node. Then run symphony-doctor again",
-        (replace(nats("stream", "cluster", "step-down", name=stream.name, options=options), account=stream.account),),
+        (_step_down(stream, node.peer_name),),
         Risk.DISRUPTIVE,
         "stream.move-leader",
         (("account", stream.account), ("leader", node.peer_name), ("stream", stream.name)),
     )
+
+
+def _step_down(stream: Stream, preferred: str) -> AnyStep:
+    options = (*option("--preferred", preferred), "-f")
+    return replace(nats("stream", "cluster", "step-down", name=stream.name, options=options), account=stream.account)
 
 
 def _can_fetch(cluster: Cluster, node: Node) -> bool:

@@ -67,7 +67,7 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists all nodes as peers, and `nats stream info STREAM` all replicas.
     """
-    yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER_NAME)
+    yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER_NAME, Kind.STREAMS)
     is_reported = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
     outside = _reported_outside(cluster) if is_reported else _stored_outside(cluster)
     streams = [each for each in cluster.streams if _lacks_members(cluster, each)]

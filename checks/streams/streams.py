@@ -38,6 +38,7 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.streams import EXPIRED, STORED, members_of, subject_of
+from ..common.unread import find_out
 from ..common.wording import (
     AT_RISK,
     DIVIDED,
@@ -52,9 +53,9 @@ from ..common.wording import (
     verb,
 )
 from ..remedies.backups import back_up_stream, restore_stream
-from ..remedies.commands import READ_ALL, nats, option, restart, restart_commands
+from ..remedies.commands import nats, option, restart, restart_commands
 from ..remedies.procedures import MOST_STREAMS
-from ..remedies.replicas import rejoin_empty
+from ..remedies.replicas import refill, rejoin_empty
 from ..remedies.scaling import resubmit, set_replicas
 from ..remedies.single_copies import scale_if_small
 
@@ -170,9 +171,9 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: the node's directory was copied without its storage.
 
     By hand: if the node leads the stream, do not restart it yet: it could win with a part of the messages. First make a
-    node with all files the leader. Then restart the node that lacks the files. If the leader is unknown, or for an
-    interest or work queue stream, stop the node for 30 s and move the stream's Raft log aside. If the files are missing
-    on all nodes, back up the stream before any restart: its server still has the deleted files open.
+    node with all files the leader. Then restart the node that lacks the files. An interest or work queue stream
+    can come back incomplete from a restart: scale it to 1 replica and back instead. If the files are missing on all
+    nodes, back up the stream before any restart: its server still has the deleted files open.
 
     Verify: the directory is there, and `nats stream info STREAM` shows every replica current.
     """
@@ -188,11 +189,8 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies = _directory_remedies(cluster, stream, lacking, unread, sum(len(led.get(it, ())) for it in lacking))
         nodes = [node_of(cluster, name) for name in lacking]
         if not all(isinstance(each.jetstream, Seen) or each.is_down for each in nodes) and (have or unread):
-            first = rejoin or (_read_stores if unread else _ask_servers)(lacking)
+            first = rejoin or (_read_stores(cluster, lacking, unread) if unread else _ask_servers(lacking))
             remedies = (first, *(each for each in remedies if each.action and stream.by_leader))
-        elif rejoin and retention.removes_acknowledged(stream.config) and stream.listed_by.intersection(lacking):
-            # after a plain restart, such a copy can be current with a part of the messages
-            remedies = (rejoin,)
         yield Finding(
             title=f"The files of stream {stream.name} are missing on {listing(lacking)}",
             detail=f"The stream has {plural(stream.config.num_replicas, 'replica')}, but {state}.",
@@ -247,8 +245,8 @@ def _ask_servers(lacking: Iterable[str]) -> Remedy:
     return Remedy(title, (), needs_system_account=True)
 
 
-def _read_stores(lacking: Iterable[str]) -> Remedy:
-    return Remedy(f"Find out which nodes have the files. Do not restart {listing(lacking)} before that", (READ_ALL,))
+def _read_stores(cluster: Cluster, lacking: Iterable[str], unread: tuple[str, ...]) -> Remedy:
+    return with_condition(f"Do not restart {listing(lacking)} yet.", find_out(cluster, unread, "which copies are left"))
 
 
 def _led_without_files(cluster: Cluster) -> Mapping[str, frozenset[StreamKey]]:
@@ -274,10 +272,21 @@ def _directory_remedies(
     cluster: Cluster, stream: Stream, nodes: tuple[str, ...], unread: tuple[str, ...], led: int
 ) -> tuple[Remedy, ...]:
     leader = by_server_name(cluster).get(stream.state.leader) if stream.state is not None and stream.by_leader else None
-    if leader.name in nodes if leader is not None else not stream.directories:
-        return (
-            _read_stores(nodes) if unread and not stream.directories else _from_whole_copy(cluster, stream, nodes, led),
-        )
+    whole = sorted(stream.directories.intersection(members_of(cluster, stream)))
+    if (
+        leader is not None
+        and whole
+        and retention.removes_acknowledged(stream.config)
+        and stream.listed_by >= {*nodes, *whole}
+    ):
+        # after a restart, such a copy can be current with a part of the messages
+        source = None if leader.name in whole else node_of(cluster, whole[0])
+        return (replace(refill(cluster, stream, source), is_choice=False),)
+    may_lead = leader.name in nodes if leader is not None else not stream.directories
+    if may_lead and unread and not stream.directories:
+        return (_read_stores(cluster, nodes, unread),)
+    if may_lead:
+        return (_from_whole_copy(cluster, stream, nodes, led),)
     fetch = restart(nodes, "it then copies the stream from its leader")
     if stream.listed_by & set(nodes):
         # a server that lost the files under it fails to write any configuration into them until it is restarted

@@ -12,6 +12,7 @@ from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import StreamListing
+from symphony_doctor.model.steps import OkToStop
 from symphony_doctor.remedies.actions import meta, streams
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import changed, judge
@@ -89,8 +90,8 @@ def without(cluster: Cluster, node: str, stream: str) -> Cluster:
 def test_a_node_without_files_is_stopped_only_if_the_others_have_all_of_theirs() -> None:
     cluster = without(seen("config-split", "symphony-seed-ssh"), "node2", "KV_ext_jobs")
     (remedy,) = {each.remedies[0] for each in judge("JS002", cluster).findings}
-    kinds = [type(each).__name__ for each in remedy.procedure if each.node == "node2"]
-    assert kinds == ["Stop", *["MakeDirectory", "MoveAside"] * 3, "Pause", "Start"]
+    kinds = [type(each).__name__ for each in remedy.procedure if not isinstance(each, OkToStop)]
+    assert kinds == ["Stop", *["MakeDirectory", "MoveAside"] * 3, "Pause", "Start", "Wait"]
     for stream in ("KV_ext_jobs", "KV_ext_catalog"):
         findings = judge("JS002", without(cluster, "node3", stream)).findings
         assert {(it.needs_system_account, it.procedure) for each in findings for it in each.remedies} == {(True, ())}
@@ -116,3 +117,17 @@ def test_stores_show_another_history(own: tuple[int, int], others: tuple[int, in
         position = replace(store.positions[0], last_sequence=last, written_at=cluster.observed_at - age)
         cluster = changed(cluster, node.name, store=replace(node.store, value=replace(store, positions=(position,))))
     assert [each.nodes for each in judge("JS016", cluster).findings] == nodes
+
+
+@pytest.mark.parametrize("node", ["node1", "node2", "node3"])
+@pytest.mark.parametrize("view", ["symphony-seed-ssh", "system-account-ssh"])
+def test_an_interest_stream_does_not_get_its_files_from_a_restart(view: str, node: str) -> None:
+    cluster = without(seen("config-split", view), node, "KV_ext_jobs")
+    every = (replace(it, config=replace(it.config, settings=(("retention", '"interest"'),))) for it in cluster.streams)
+    cluster = replace(cluster, streams=tuple(every))
+    (remedy,) = judge("JS002", cluster).findings[0].remedies
+    assert not any(each.operation for each in remedy.procedure)
+    assert remedy.needs_system_account == (view == "symphony-seed-ssh")
+    if not remedy.needs_system_account:
+        (step,) = streams.refill.plan(dict(remedy.parameters), cluster)
+        assert step["leader"] in {"node1", "node2", "node3"} - {node}

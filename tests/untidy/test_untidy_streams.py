@@ -18,14 +18,14 @@ from tests.untidy import audit, clients, commands, site
 
 pytestmark = pytest.mark.cluster
 
-LED = ("ORDERS", "EVENTS", "JOBS", "KV_prices", "COPY")
+LED = ("ORDERS", "JOBS", "KV_prices", "COPY")
 FOLLOWED = ("HOLES", "OBJ_files", "ARCHIVE")
 
 
 @pytest.mark.parametrize(
     ("version", "end"), [(NEWEST, "whole"), (NEWEST, "killed"), (MIDDLE, "whole"), (OLDEST, "whole")]
 )
-def test_missing_directories_come_back_without_any_account(tmp_path: Path, version: str, end: str) -> None:
+def test_missing_directories_come_back(tmp_path: Path, version: str, end: str) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
             await commands.run(commands.fix(one))
@@ -35,8 +35,8 @@ def test_missing_directories_come_back_without_any_account(tmp_path: Path, versi
                 # the only copy of a consumer would be deleted with the directory
                 single = await account.find_consumer("ORDERS", "single")
                 name = min({"node2", "node3"} - {single.cluster.leader})
-                for each in (*LED, *FOLLOWED):
-                    assert await move_leader(account, each, to=name if each in LED else "node1", seconds=120)
+                for each in ("EVENTS", *LED, *FOLLOWED):
+                    assert await move_leader(account, each, to="node1" if each in FOLLOWED else name, seconds=120)
             store = one.lab.node(name).directory / layout.STORAGE / "jetstream" / one.lab.keys.users[0].key / "streams"
             command = [str(PROGRAM), "fix", *(f"--node={each.directory}" for each in one.lab.nodes), "--no-seeds"]
             command += ["--select=JS002", "--restart", "--yes", f"--yes-destructive={name}"]
@@ -47,6 +47,12 @@ def test_missing_directories_come_back_without_any_account(tmp_path: Path, versi
                     await asyncio.sleep(1)
 
             async with clients.busy(one):
+                # only an interest stream needs an account
+                shutil.rmtree((store / "EVENTS").rename(tmp_path / "EVENTS"))
+                assert "Stop node" not in (await commands.run(command)).output
+                assert (
+                    "-1 fixed: Copy stream EVENTS" in (await commands.run(commands.fix(one, "--select=JS002"))).output
+                )
                 for each in (*LED, *FOLLOWED):
                     shutil.rmtree((store / each).rename(tmp_path / each))
                 if end == "killed":

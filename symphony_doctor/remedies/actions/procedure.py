@@ -172,6 +172,8 @@ def _words(step: _Executable) -> Iterator[str]:
         yield f"{step.files[0]}: {change.operation} {change.key} {change.value}"
     elif isinstance(step, Wait):
         yield f"wait up to {step.minutes}m until {step.codes} finds no problem"
+    elif isinstance(step, Pause):
+        yield f"wait {step.seconds} s"
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:

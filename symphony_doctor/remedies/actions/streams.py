@@ -187,7 +187,7 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
         return Refusal("writes would fail while the stream has one replica. Add the tier R1 to its account first")
     # the replicas that are replaced need not be current
     state = found.state and replace(found.state, replicas=tuple(it for it in found.state.replicas if it.offline))
-    leader = state.leader if state else "its leader"
+    leader = parameters.get("leader") or (state.leader if state else "its leader")
     title, change = f"Copy stream {found.name} again from {leader}", f"replicas: {wanted} -> 1 -> {wanted}"
     steps = _scaling("stream.refill", replace(found, state=state), cluster, (1, wanted), title, change)
     if isinstance(steps, Refusal):
@@ -196,6 +196,7 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 
 async def _apply_refill(step: Step, action_io: ActionIO) -> str:
+    await _apply_leader(step, action_io)
     return await _scale(action_io, await stream_info(step, action_io), int(step["replicas"]), step["leader"])
 
 

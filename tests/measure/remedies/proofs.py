@@ -165,6 +165,7 @@ ELSEWHERE: Mapping[str, str] = {
     ),
     "LB003 edit": "tests/integration/checks/test_load_balancers.py",
     "QU001 form_again": "tests/integration/checks/test_first_start.py",
+    "JS002 refill": "tests/untidy/test_untidy_streams.py",
     "JS002 rejoin_empty": "tests/untidy/test_untidy_streams.py",
     "JS016 _lead": "tests/integration/checks/test_copies.py",
     "JS016 refill": "tests/integration/checks/test_copies.py",
