@@ -30,7 +30,7 @@ def next_lines(report: Report, *, is_healthy: bool) -> Iterator[str]:
 def _without_diagnosis(report: Report) -> str:
     """Return the next step of a partial report if no other diagnosis from here can see more."""
     if offer := _first_offer(report):
-        return " ".join(offer)
+        return f"To repair {offer[0]}: {offer[1]}"
     if len(down_nodes(report)) == len(report.nodes):
         return "To see the rest, run the doctor as root on another node."
     if found := next((each for each in report.roots if each.severity > Severity.INFO), None):
@@ -51,14 +51,16 @@ def first_command(report: Report) -> tuple[str, str] | None:
     if report.next_reads_nodes:
         words = f"First read {_unread(report) or 'all files'}. The doctor may then offer to do the repair:"
         return words, shell_line(*report.next_command)
-    return _first_offer(report)
+    offer = _first_offer(report)
+    return offer and (f"The next remedy is manual. The doctor has one for {offer[0]}, further below:", offer[1])
 
 
 def _first_offer(report: Report) -> tuple[str, str] | None:
+    """Return the code and the command of the first problem that `fix` repairs."""
     problems = (each for each in report.roots if each.severity > Severity.INFO)
     offers = ((each.code, it) for each in problems for it in each.finding.remedies if it.fix_arguments)
     # a choice is offered only together with its explanation
-    return next(((f"To repair {one_line(code)}:", it.fix_command) for code, it in offers if not it.is_choice), None)
+    return next(((one_line(code), it.fix_command) for code, it in offers if not it.is_choice), None)
 
 
 def _unread(report: Report) -> str:

@@ -90,10 +90,13 @@ class HostLab(Lab):
     def start_server(self, node: NodeState) -> Process:
         name = node.address.name
         machine = self.machines.get(name) or self._boot(name)
-        # the lab writes its files as root
-        subprocess.run(["chown", "-R", f"{SERVICE_USER}:{SERVICE_USER}", self.root / name], check=False)
+        self.give_to_service(name)
         machine.sh("systemctl reset-failed; systemctl restart symphony", check=False)
         return self.server_of(machine)
+
+    def give_to_service(self, name: str) -> None:
+        """Make the user of the service the owner of a node's files: the lab writes them as root."""
+        subprocess.run(["chown", "-R", f"{SERVICE_USER}:{SERVICE_USER}", self.root / name], check=False)
 
     def log_of(self, name: str) -> str:
         return self[name].sh("journalctl --unit symphony --output cat").out

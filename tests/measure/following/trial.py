@@ -11,6 +11,7 @@ from itertools import cycle
 from pathlib import Path
 
 from symphony_doctor.lab import buckets
+from symphony_doctor.lab.errors import LabError
 from tests.hosts.faults import FAULTS, broken
 from tests.hosts.lab import HostLab
 from tests.hosts.machine import PATIENCE
@@ -89,9 +90,12 @@ def follow(fault: str, folder: Path, transcript: Path) -> Trial:
     async def record(lab: HostLab) -> None:
         wanted = sample_buckets(lab) - (SCENARIOS[fault].gone if fault in SCENARIOS else set())
         before.update(await stored(lab, wanted, "node1"))
-        assert {bucket for bucket, _ in before} == wanted
+        if unread := wanted - {bucket for bucket, _ in before}:
+            raise LabError(f"cannot read {sorted(unread)}")
 
     with broken(fault, folder, monitoring=False, prepare=record) as (lab, made):
+        for node in lab.nodes:
+            lab.give_to_service(node.name)
         targets = [("alice", f"KV_{each}") for each in buckets.EXTENSION_BUCKETS]
         targets += [("alice", made.stream)] * (fault == "r1-bucket")
         with in_use(lab, targets) as acknowledged:
