@@ -45,7 +45,7 @@ _PAUSE: Final = "A peer is missing already, so writes can fail until the restart
 
 
 class KeyFailed(DoctorError):  # noqa: N818 - named by what it is
-    """The system account did not get its key; the message says why, and how to go on."""
+    """The system account did not get its key; the message names the reason."""
 
     exit_code = 1
 
@@ -172,7 +172,7 @@ def _costs(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
 async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
     """Add the key: at once if it ``is_extra``, else when the block starts its node. An interrupted attempt continues.
 
-    Only the former raises a ``DoctorError``. The latter reports a failure, and the block goes on without the account.
+    Only the former raises a ``DoctorError``. The latter reports a failure, and the block continues without the account.
     """
     frame, addition = change.frame, _Addition(change.frame, plan)
     try:

@@ -25,7 +25,7 @@ def offer(frame: Frame, options: Iterable[str], without: str = "") -> str:
     wanted += [] if frame.dialogue.can_ask or "--dry-run" in typed else ["--yes"]
     at = typed.index("--") if "--" in typed else len(typed)
     typed[at:at] = (each for each in dict.fromkeys(wanted) if each not in frame.options.typed)
-    return f"To go on, run:\n  {shell_line('symphony-doctor', *typed)}"
+    return f"To continue, run:\n  {shell_line('symphony-doctor', *typed)}"
 
 
 def ssh_option(frame: Frame) -> list[str]:
@@ -87,7 +87,7 @@ async def get_system_account(
     needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(frame, accounts) else []
     shells = {name: each for name, each in frame.shells.items() if name not in lost}
     plan = plan_key(cluster, frame.access, shells, lost=lost or None)
-    # the login works, so a timer goes on with it
+    # the login works, so a timer continues with it
     if plan is PUSH_ONLY and (needed or options.dry_run):
         return
     if isinstance(plan, Refusal):

@@ -7,7 +7,7 @@ from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.system_access import lacks_system_account, plan_key
 from symphony_doctor.model.action import Refusal
-from tests.recorded.test_offers import Operator
+from tests.recorded.operators import Operator
 
 
 def planned(fault, view="symphony-seed-any-node", change=lambda cluster: cluster, **more):

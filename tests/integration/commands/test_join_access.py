@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import shlex
 import signal
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +14,8 @@ import pytest
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.lab.cluster import Lab
 from tests.measure.joining.instance import Instance
-from tests.support.program import doctor, killing_service
+from tests.support.program import PROGRAM, doctor, killing_service, lab_service
+from tests.untidy import commands
 
 pytestmark = pytest.mark.cluster
 
@@ -54,3 +57,13 @@ def test_fix_removes_the_keys_of_a_killed_join(start: Callable[..., Lab]) -> Non
     assert (killed.returncode, have_keys()) == (-signal.SIGKILL, {True})
     done = doctor("fix", "--node", node, "--creds", lab.system_credentials, "--journal", lab.root / "journal", "--yes")
     assert have_keys() == {False}, done
+
+
+def test_the_offered_join_gets_its_access_from_the_seed_of_the_operator(start: Callable[..., Lab]) -> None:
+    lab = start(nodes=1)
+    pid, places = lab.nodes[0].pid, [lab.root / each for each in NODES]
+    refused = doctor("join", *places, "--service", lab_service(lab.root), "--journal", lab.root / "journal")
+    _, *offered = shlex.split(refused.err.splitlines()[-1])
+    assert (refused.status, offered[-3:], lab.nodes[0].pid) == (2, ["--system-key", "--temporary-keys", "--yes"], pid)
+    done = asyncio.run(commands.run([str(PROGRAM), *offered]))
+    assert (done.status, "are now one cluster of 3 nodes" in done.output) == (0, True)
