@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Mapping,
+    Prediction,
     Remedy,
     Risk,
     Same,
@@ -217,7 +218,7 @@ def _missing_directories(cluster: Cluster) -> Iterator[_Missing]:
     stores = {node.name: node.stream_directories for node in cluster.nodes}
     listed = {name for name, each in stores.items() if isinstance(each, Seen) or is_absent(each)}
     unlisted = {name: accounts for name, each in stores.items() if (accounts := unlisted_accounts(each))}
-    has_log = any(stream.assigned for stream in cluster.streams)
+    has_log, prediction = any(stream.assigned for stream in cluster.streams), Prediction(cluster)
     for stream in cluster.streams:
         if listed <= stream.directories or not stream.config.is_file:
             continue  # nearly all
@@ -225,7 +226,7 @@ def _missing_directories(cluster: Cluster) -> Iterator[_Missing]:
         if not is_placed and (stream.config.num_replicas == 1 or (has_log and stream.state is None)):
             continue
         read = listed.difference(node for node, accounts in unlisted.items() if stream.account in accounts)
-        absent = _expected_directories(cluster, stream, read) - stream.directories
+        absent = _expected_directories(cluster, prediction, stream, read) - stream.directories
         if lacking := sorted(it for it in absent & read if not is_new(stream.state, read_at(cluster, stores[it]))):
             yield stream, tuple(lacking), tuple(sorted(absent - read))
 
@@ -281,7 +282,8 @@ def _directory_remedies(
     ):
         # after a restart, such a copy can be current with a part of the messages
         source = None if leader.name in whole else node_of(cluster, whole[0])
-        return (replace(refill(cluster, stream, source), is_choice=False),)
+        anew = refill(cluster, stream, source)
+        return (replace(anew, title=f"{anew.title}. Scale it back also after error 10051", is_choice=False),)
     may_lead = leader.name in nodes if leader is not None else not stream.directories
     if may_lead and unread and not stream.directories:
         return (_read_stores(cluster, nodes, unread),)
@@ -347,10 +349,14 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
     )
 
 
-def _expected_directories(cluster: Cluster, stream: Stream, listing_nodes: set[str]) -> set[str]:
+def _expected_directories(
+    cluster: Cluster, prediction: Prediction, stream: Stream, listing_nodes: set[str]
+) -> set[str]:
     members = set(members_of(cluster, stream) or stream.assigned)
     if members:
         return members
+    if stream.state is None and (logged := (prediction.assignments or {}).get(StreamKey(stream.account, stream.name))):
+        return {node.name for node in cluster.nodes if prediction.peer(node.name) in logged.peers}
     if stream.config.num_replicas >= cluster.size:
         return {node.name for node in cluster.nodes}
     # which nodes are members is not known: short only if fewer have it than must, among all

@@ -126,7 +126,9 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
         try:
             for each in pins if number > 1 else ():
                 await account.update_consumer(stream, pinned(each.config))
-            await account.update_stream(with_mark(wanted, mark) if is_marked else wanted)
+            # a replica without files reports that it cannot store the update, which takes effect and removes it
+            with ignoring(*((Code.STREAM_ERROR,) if number < info.members else ())):
+                await account.update_stream(with_mark(wanted, mark) if is_marked else wanted)
         except RequestFailed as error:
             # an account with tiers may have no tier for an intermediate number
             if number in between and error.code == Code.NO_TIER:

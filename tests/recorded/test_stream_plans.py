@@ -131,3 +131,8 @@ def test_an_interest_stream_does_not_get_its_files_from_a_restart(view: str, nod
     if not remedy.needs_system_account:
         (step,) = streams.refill.plan(dict(remedy.parameters), cluster)
         assert step["leader"] in {"node1", "node2", "node3"} - {node}
+
+
+def test_a_node_does_not_lack_the_streams_of_a_removed_peer() -> None:
+    cluster = cluster_of(read_bundle(recording("lab/ghost-peer").bundle("files")).snapshot)
+    assert judge("JS002", cluster).findings == ()

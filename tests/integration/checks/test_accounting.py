@@ -574,7 +574,9 @@ def test_fix_has_the_effect_of_the_printed_commands(
     async def apply(tenant: Tenant, finding: Json, _title: str) -> None:
         name = finding["subject"]["name"].rpartition(" > ")[2]
         output = await fix(tenant, "--select", finding["id"], "--yes-destructive", name)
-        assert "-1 fixed: " in output, output
+        # expired messages are reported until the client goes on
+        verdict = "not fixed" if finding["subject"]["name"] == "SHORT > slow" else "fixed"
+        assert f"-1 {verdict}: " in output, output
 
     monkeypatch.setattr(Tenant, "paste", apply)
     globals()[f"test_{scenario}"](lab, tmp_path)
