@@ -203,7 +203,7 @@ class Report(Struct, frozen=True):
     credentials_command: tuple[str, ...] = ()
     """the arguments of the command that gets the missing system account, if a node may restart for it now"""
     is_narrowed: bool = False
-    """--select or --ignore has left out checks"""
+    """only some checks ran, because of --select or --ignore"""
 
     @property
     def applicable(self) -> tuple[CheckResult, ...]:

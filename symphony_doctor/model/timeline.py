@@ -150,7 +150,7 @@ class Timeline(Struct, frozen=True):
     lanes: tuple[Lane, ...] = ()
     episodes: tuple[Episode, ...] = ()
     absent: tuple[str, ...] = ()
-    """the nodes that were down or cut off at its end, and are not known to have returned"""
+    """the nodes that were down or cut off at its end, with no sign of a return"""
 
     def gaps(self, lane: Lane) -> tuple[tuple[float, float], ...]:
         """Return the parts of the period that the logs of a node do not cover."""

@@ -58,14 +58,15 @@ def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[
 
 
 def _still_absent(cluster: Cluster, lanes: Sequence[Lane], absences: Sequence[Absence], until: float) -> Iterator[str]:
-    """Yield the nodes whose absence lasts to the end of a log, or that are down or without any route now."""
+    """Yield the nodes whose absence lasts to the end of a log, or that are down or cut off from the rest now."""
     ends = {each.covered[1] for each in lanes if each.covered}
     lasting = (each for each in absences if each.is_open and each.is_whole and each.at <= until and each.until in ends)
     logged = {each.node for each in lasting if each.cause.kind is not EventKind.NO_QUORUM}
+    has_routes = any(items_of(node.routes) for node in cluster.nodes)
     for node in cluster.nodes:
         # a log shows neither the return of a peer at another address, nor that each new route is rejected
         peers = {each.remote_name for each in items_of(node.routes)}
-        is_gone = node.is_down or (cluster.size > 1 and isinstance(node.routes, Seen) and not peers)
+        is_gone = node.is_down or (has_routes and isinstance(node.routes, Seen) and not peers)
         if (node.name in logged and not peers) or (is_gone and until >= cluster.observed_at):
             yield node.name
 

@@ -21,6 +21,11 @@ def test_the_last_line_names_a_dead_peer(fault: str, view: str) -> None:
     assert tuple(each["name"] for each in nodes if each["is_absent"]) == recorded.made.nodes
 
 
+def test_a_peer_whose_routes_are_rejected_is_absent() -> None:
+    done = call("timeline", "--bundle", recording("hosts/cluster-name").bundle("symphony-seed-any-node"))
+    assert done.stdout.endswith("\nStill absent: node2.\n")
+
+
 @pytest.mark.parametrize("view", ["meta-log-any-node", "symphony-seed-any-node", "system-account-ssh"])
 @pytest.mark.parametrize("name", ["healthy/hosts", "hosts/missing-route", "hosts/jetstream-limits"])
 def test_a_node_that_is_back_is_not_absent(name: str, view: str) -> None:
