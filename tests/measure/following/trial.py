@@ -28,18 +28,18 @@ _SETTLES_WITHIN = 45.0
 """Seconds; a mirror takes up to 40 to find its origin after a restart."""
 
 INSTRUCTIONS = {
-    "route-partition": r"RT006 .*node1 and node2 can connect to each other's route port",
+    "route-partition": r"node1 and node2 have no route to each other.*nc -vz node2\.example\.com 6222",
     "account-without-jetstream": r"Account dave .*AC004 .*Fix: .*JetStream",
     "certificate-host": r"RT007 .*Reissue the certificate of node2 with node2\.example\.com",
     "certificate-expired": r"SV003 .*Reissue the certificate for node2\.example\.com",
     "certificate-expiring": r"SV003 .*Reissue the certificate for node2\.example\.com",
-    "too-few-files": r"Raise the limit of open files on node2",
+    "too-few-files": r"too many open files .*node2[,:] set LimitNOFILE=",
     "orphan-data": r"node2 has orphaned data .*AC005 .*If the account is still needed",
     "bucket-nearly-full": r"KV_ext_small .*JS009 .*Raise the limit",
     "reserved-memory": r"max_mem.*JS009 .*streams that use the most space",
     "stalled-mirror": r"JS008 .*Create KV_ext_absent or restore it",
     "slow-consumers": r"node2 .*SV005 .*Identify the slow clients",
-    "dead-host": r"node2 .*QU00[24] .*Fix: .*node2",
+    "dead-host": r"node2 is down.*Fix: Start Symphony on node2",
 }
 """The faults that need a person, each with what the last screen must say."""
 
