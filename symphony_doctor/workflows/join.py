@@ -15,6 +15,7 @@ from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
+from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.errors import DoctorError, InputError, UsageError
 from symphony_doctor.join.configuration import plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled
@@ -34,10 +35,11 @@ from symphony_doctor.join.undo import (
 )
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.model.command import confirmation
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few
-from symphony_doctor.safety.gate import OUTAGE
+from symphony_doctor.safety.gate import OUTAGE, Gate
 from symphony_doctor.workflows.access_step import (
     keys_lines,
     needing_keys,
@@ -100,10 +102,14 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
     frame.options = replace(outer.options, credentials=tuple(outer.access.given.values()))
     frame.dialogue, frame.checks = replace(outer.dialogue, yes=True, out=outer.dialogue.err), ()
     named = tuple(replace(each, place=replace(each.place, is_presumed=False)) for each in shells)
+    # a clustered server without a quorum serves nothing, so its restart for the key costs nothing
+    is_clustered = any(isinstance(each.greeting, Seen) and each.greeting.value.cluster for each in alone.nodes)
+    is_idle = is_clustered and not Gate(outer.cluster).has_quorum
+    restarts = is_idle and system is None and lacks_system_account(alone, outer.access)
     try:
-        if not any(each.is_up for each in alone.nodes):
+        if restarts or not any(each.is_up for each in alone.nodes):
             # alone it has no quorum, and deletes nothing
-            await change.stop(others, OUTAGE)
+            await change.stop([*others, primary] if restarts else others, OUTAGE)
             await (start_with_key(primary, frame) if system is None else change.start(primary))
         if system is None:
             frame.request = replace(frame.request, credentials=await system_user_of(primary, frame))

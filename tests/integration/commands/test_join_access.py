@@ -60,10 +60,13 @@ def test_fix_removes_the_keys_of_a_killed_join(start: Callable[..., Lab]) -> Non
 
 
 def test_the_offered_join_gets_its_access_from_the_seed_of_the_operator(start: Callable[..., Lab]) -> None:
-    lab = start(nodes=1)
+    lab = start(nodes=1, detached=True)
     pid, places = lab.nodes[0].pid, [lab.root / each for each in NODES]
     refused = doctor("join", *places, "--service", lab_service(lab.root), "--journal", lab.root / "journal")
     _, *offered = shlex.split(refused.err.splitlines()[-1])
     assert (refused.status, offered[-3:], lab.nodes[0].pid) == (2, ["--system-key", "--temporary-keys", "--yes"], pid)
-    done = asyncio.run(commands.run([str(PROGRAM), *offered]))
+    try:
+        done = asyncio.run(commands.run([str(PROGRAM), *offered]))
+    finally:
+        asyncio.run(Lab.open(lab.root).stop())
     assert (done.status, "are now one cluster of 3 nodes" in done.output) == (0, True)
