@@ -63,7 +63,9 @@ class Trial:
     def result(self) -> str:
         if self.left:
             return "instructed" if self.is_instructed else "dead end"
-        return "healed" if any(changes(each.command) for each in self.screens) else "went away"
+        if not any(changes(each.command) for each in self.screens):
+            return "went away"
+        return "decided" if self.fault in INSTRUCTIONS else "healed"
 
     @property
     def failures(self) -> list[str]:
