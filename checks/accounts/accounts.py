@@ -166,6 +166,8 @@ def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: M
     named: dict[str, Token] = {}
     for node in cluster.nodes:
         operator = node.operator.value if isinstance(node.operator, Seen) else None
+        if isinstance(node.preload, Missing) and not node.preload.is_absence:
+            continue
         known_accounts |= {each.account for each in items_of(node.preload)}
         for located in node.symphony_config.value.tokens if isinstance(node.symphony_config, Seen) else ():
             token = located.value
@@ -361,6 +363,8 @@ def _foreign_accounts(
     cluster: Cluster, issuers: dict[str, set[str]], has_data: Callable[[str], bool]
 ) -> dict[str, list[str]]:
     """Return keys of other operators that signed several accounts, all of them without data here."""
+    if any(isinstance(node.account_files, Seen) and isinstance(node.operator, Missing) for node in cluster.nodes):
+        return {}  # that node may trust the key
     operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
     foreign = {
         issuer: sorted(accounts)

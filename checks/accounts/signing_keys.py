@@ -60,7 +60,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
     for key, (lacking, listed) in partly_listed_keys(cluster).items():
         yield _partly_listed(cluster, key, lacking, listed[0])
     used = accounts_with_streams(cluster)
-    unknown = unread(cluster, Kind.ACCOUNT_FILES)
+    unknown = unread(cluster, Kind.ACCOUNT_FILES) or (unread(cluster, Kind.STORE) if used is None else ())
     for key, accounts in retired_keys(cluster).items():
         holders = {
             node: (seen.where, len(held))
@@ -85,7 +85,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
                 )
                 for node, (where, count) in holders.items()
             ),
-            remedies=(find_out(cluster, unknown, "whether a node has another operator, or valid JWTs"),)
+            remedies=(find_out(cluster, unknown, "whether these accounts need new JWTs"),)
             if unknown
             else (
                 Remedy(

@@ -41,7 +41,12 @@ def partial_deletions(cluster: Cluster) -> Iterator[Deletion]:
             tuple(node for node in cluster.nodes if node.name in signs[key]),
             tuple(node for node in cluster.nodes if isinstance(node.accounts, Seen) and key in node.accounts.value),
         )
-        if deletion.origins and not is_reissued and not is_expired:
+        # after such a push, only the files of a node show its sign
+        is_back = (
+            signs[key].keys() <= {node.name for node in deletion.holders} and "ACCOUNTZ" not in signs[key].values()
+        )
+        is_missed = any(not is_back or isinstance(node.store, Seen) for node in deletion.origins)
+        if is_missed and not is_reissued and not is_expired:
             yield deletion
 
 

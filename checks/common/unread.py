@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from symphony_doctor.api import Cluster, Kind, Remedy
-from symphony_doctor.internal_api import gaps_in, node_of
+from symphony_doctor.api import Cluster, Kind, Remedy, State
+from symphony_doctor.internal_api import gaps_in, gaps_of, node_of
 
 from ..remedies.commands import READ_ALL
 from .wording import listing
@@ -30,15 +30,20 @@ def find_out(cluster: Cluster, names: Collection[str], question: str) -> Remedy:
     return Remedy(f"Read the files of {listing(names)}, to see {question}", (READ_ALL,))
 
 
-def read_first(cluster: Cluster, kind: Kind, question: str) -> tuple[Remedy, ...]:
-    """Return the remedy that reads the other running nodes; nothing if all were read, or if no files were given."""
+def read_first(cluster: Cluster, kind: Kind, question: str, among: Collection[str] | None = None) -> tuple[Remedy, ...]:
+    """Return the remedy that reads the unread running nodes, or those ``among`` some; nothing without any files."""
     names = [name for name in unread(cluster, kind) if not node_of(cluster, name).is_down]
+    names = names if among is None else [name for name in names if name in among]
     return (find_out(cluster, names, question),) if names and any(node.directory for node in cluster.nodes) else ()
 
 
 def if_outvoted(cluster: Cluster, kind: Kind, odd: Collection[str], *remedies: Remedy) -> tuple[Remedy, ...]:
     """Return the remedies that change the ``odd`` nodes, unless the unread nodes could show that these are right."""
     names = unread(cluster, kind)
+    if not names and cluster.size - len(odd) < cluster.majority:
+        # without a majority, the data decides
+        gaps = gaps_of(cluster, Kind.STORE, Kind.ACCOUNT_FILES)
+        names = tuple(sorted({each.node for each in gaps if each.node and each.missing.state is State.DENIED}))
     if odd and names and cluster.size - len({*odd, *names}) < cluster.majority:
         return (find_out(cluster, names, "which node must change"),)
     return remedies

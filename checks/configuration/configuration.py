@@ -46,6 +46,7 @@ from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_find
 from ..common.ongoing_complaints import events_of
 from ..common.settings import setting_of
 from ..common.terminating import terminating
+from ..common.unread import read_first
 from ..common.wording import DIVIDED, STORE_FAILS
 from ..remedies.commands import RESTART, configure, copy_key, edit, restart
 from ..remedies.starting import lacks_store_key
@@ -390,7 +391,7 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
                     yield _not_loaded(node.name, refused, entry)
                 # a difference alone proves nothing: containers and wrappers may start a server with another file
                 elif file != loaded and (config.value.written_at or 0.0) > server.value.config_loaded_at:
-                    yield _lost_key(node.name, entry) if lacks_store_key(node) else _changed_since(node.name, entry)
+                    yield _lost_key(node.name, entry) if lacks_store_key(node) else _changed_since(cluster, node, entry)
                 continue
         if refused is not None:
             yield _not_loaded(node.name, refused)
@@ -403,12 +404,15 @@ def _refused_reload(node: Node) -> LogEvent | None:
     return next(events_of((log for log in items_of(node.log) if not log.stopped), LogKind.RELOAD), None)
 
 
-def _changed_since(node: str, entry: EvidenceEntry) -> Finding:
+def _changed_since(cluster: Cluster, node: Node, entry: EvidenceEntry) -> Finding:
+    block, running = node.nats_config.get().cluster, node.route_tls
+    is_changed = block is not None and isinstance(running, Seen) and block.has_tls != running.value
+    first = read_first(cluster, Kind.NATS_CONFIG, "whether cluster.tls is the same there") if is_changed else ()
     return node_finding(
-        title=f"The server of {node} does not use the present nats.config yet",
+        title=f"The server of {node.name} does not use the present nats.config yet",
         detail="The file has changed since the server loaded it. The change has no effect until Symphony restarts.",
         evidence=entry,
-        remedies=(restart((node,), "it then loads nats.config"),),
+        remedies=first or (restart((node.name,), "it then loads nats.config"),),
     )
 
 

@@ -26,6 +26,7 @@ from symphony_doctor.internal_api import gaps_in, node_finding, require
 
 from ..common.chains import PORT_NAMES, by_issuer, chain_finding
 from ..common.trust import renew, validity
+from ..common.unread import read_first
 from ..common.wording import listing, verb
 from ..remedies.commands import restart
 
@@ -84,7 +85,8 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
                 )
                 for name, entry in entries
             ),
-            remedies=(
+            remedies=read_first(cluster, Kind.NATS_CONFIG, "whether it was renewed already", nodes)
+            or (
                 restart(nodes, "it then loads the renewed certificate")
                 if all(any(_replaces(each, certificate, entries) for each in values[name].value) for name in nodes)
                 else renew(certificate, nodes),

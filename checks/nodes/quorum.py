@@ -77,7 +77,7 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     if down and up < quorum.needed:
         counted = "nodes" if quorum.size == cluster.size else "peers"
         removed = [peer.name for peer in quorum.removed]
-        one = len(removed) == 1
+        one, is_exact = len(removed) == 1, quorum.members <= values.keys()
         still = (
             f" Removed {'node' if one else 'nodes'} {listing(removed)} still "
             f"{'counts as a peer' if one else 'count as peers'}."
@@ -88,9 +88,10 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
             cluster,
             values,
             down,
-            f"Quorum is lost: {up} of {quorum.size} {counted} {verb(up, 'is', 'are')} up, {quorum.needed} are needed",
+            f"Quorum is lost: {'' if is_exact else 'at most '}{up} of {quorum.size} {counted} "
+            f"{verb(up, 'is', 'are')} up, {quorum.needed} are needed",
             f"{_state(cluster, down)}.{still} Writes are refused.",
-            *((_without_quorum(cluster, up),) if up and not quorum.remote else ()),
+            *((_without_quorum(cluster, up),) if up and is_exact and not quorum.remote else ()),
         )
 
 

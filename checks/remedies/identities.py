@@ -151,7 +151,11 @@ def data_of(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamKey]:
 
 def has_unknown_data(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
     """Return the nodes of which it is not known what they hold."""
-    nodes = (node for node in map(cluster.node, names) if node is not None and not isinstance(node.streams, Seen))
+    nodes = (
+        node
+        for node in map(cluster.node, names)
+        if node is not None and (not isinstance(node.streams, Seen) or node.streams.lacking)
+    )
     return tuple(node.name for node in nodes if gaps_in(node.name, node.stream_directories))
 
 

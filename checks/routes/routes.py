@@ -97,7 +97,9 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
             *(EvidenceEntry(node, values[node].where, expected, name) for node, name in sorted(names.items())),
             *(EvidenceEntry(node.name, node.cluster_name.where, expected, "no cluster name") for node in without),
         ),
-        remedies=(
+        # a node that runs alone loses its own streams when it joins
+        remedies=read_first(cluster, Kind.STORE, "which data it has", [node.name for node in without])
+        or (
             _name_cluster(odd, usual)
             if written is None
             else restart(odd, f"nats.config already contains {written}, but the server still uses the old name"),

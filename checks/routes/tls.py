@@ -42,7 +42,7 @@ from ..common.handshakes import handshake_cause
 from ..common.ongoing_complaints import complaints_of_missing_routes
 from ..common.route_targets import host_of, is_connected, nodes_apart
 from ..common.trust import renew, validity
-from ..common.unread import find_out
+from ..common.unread import find_out, read_first
 from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit
 
@@ -119,7 +119,7 @@ def _logged(cluster: Cluster) -> Iterator[Finding]:
             subject=Subject("route", "TLS in the log"),
             nodes=apart,
             evidence=tuple(each.entry("a TLS handshake that succeeds") for each in complaints),
-            remedies=(cause.remedy,),
+            remedies=read_first(cluster, Kind.CONFIGURED_ROUTES, "which node must change") or (cause.remedy,),
         )
 
 

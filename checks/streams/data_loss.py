@@ -39,6 +39,7 @@ from symphony_doctor.api import (
     will_be_clustered,
 )
 from symphony_doctor.internal_api import (
+    gaps_in,
     gaps_of,
     held_by,
     items_of,
@@ -52,7 +53,7 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.streams import logged_stream
-from ..common.unread import find_out, unread
+from ..common.unread import find_out, read_first, unread
 from ..common.wording import DIVIDED, listing, verb
 from ..remedies.backups import adopt, back_up_and_restore
 from ..remedies.commands import PREPARED_START
@@ -392,7 +393,7 @@ def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, tupl
     """Return the peers that running servers were under another name, each with the node and its former name."""
     found = {}
     for node in cluster.nodes:
-        if not node.is_up:
+        if not node.is_up and not node.has_process:
             continue
         logs = items_of(node.log)
         names = {name for log in logs for name in log.former_names} | {(node.directory or "").rpartition("/")[2]}
@@ -521,6 +522,10 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     prediction = Prediction(cluster)
     unused = {name: found for name, found in prediction.unused.items() if name not in prediction.store_changes}
+    # only nats.config or the server shows which store is in use
+    for name in {*unread(cluster, Kind.NATS_CONFIG)} & {*unread(cluster, Kind.JETSTREAM)} & unused.keys():
+        yield from gaps_in(name, node_of(cluster, name).nats_config)
+        del unused[name]
     if not unused:
         return
     names = tuple(sorted(unused))
@@ -538,7 +543,8 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
             for name in names
             for entry in _evidence(name, unused[name][0].path, "used by a server", unused[name][1])
         )[:_MOST_EVIDENCE],
-        remedies=(
+        remedies=read_first(cluster, Kind.STORE, "which nodes have changed their store")
+        or (
             put_back_single_copies(cluster, {name: (store.path, keys) for name, (store, keys) in unused.items()})
             if cluster.majority <= len(names) < cluster.size and all(_is_single(cluster, key) for key in streams)
             else use_former_store(cluster, {name: store.path for name, (store, _) in unused.items()}),

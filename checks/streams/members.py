@@ -31,6 +31,7 @@ from ..common.wording import DIVIDED, DOWN, ISOLATED, listing, verb
 from ..remedies.scaling import add_missing_replicas
 
 _WAIT_FOR_PEERS = Wait("JS018", 6)
+_ASK_FOR_PEERS = Remedy("Find out whether all nodes are peers, with the system account", (), needs_system_account=True)
 _LOG = "log of the meta group"
 
 
@@ -135,6 +136,7 @@ def _outside(node: Node, size: int, streams: list[Stream], where: str) -> Findin
 def _too_few(cluster: Cluster, stream: Stream, verdict: Verdict) -> Finding:
     state = stream.state
     members = [state.leader, *(each.label for each in state.replicas)] if state else sorted(stream.assigned)
+    knows_peers = any(isinstance(each, Seen) for node in cluster.nodes for each in (node.jetstream, node.store))
     return Finding(
         title=f"Stream {stream.name} has {len(members)} of {stream.config.num_replicas} configured replicas",
         detail="A replica was removed and not replaced. Servers do not add it later.",
@@ -145,5 +147,5 @@ def _too_few(cluster: Cluster, stream: Stream, verdict: Verdict) -> Finding:
                 members[0], "JSZ" if state else _LOG, f"{stream.config.num_replicas} replicas", listing(members)
             ),
         ),
-        remedies=(add_missing_replicas(cluster, stream, len(members), verdict),),
+        remedies=(add_missing_replicas(cluster, stream, len(members), verdict) if knows_peers else _ASK_FOR_PEERS,),
     )

@@ -37,6 +37,7 @@ from symphony_doctor.internal_api import gaps_in, items_of, node_finding, node_o
 
 from ..common.ongoing_complaints import events_of
 from ..common.streams import logged_stream
+from ..common.unread import read_first
 from ..common.wording import DIVIDED, FULL_DISK, listing, verb
 from ..remedies.commands import LIST_SERVERS, RESTART, open_file, together
 from ..remedies.starting import preparation
@@ -273,7 +274,8 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
         detail="The former data is on the disk that is not mounted. Do not create streams again.",
         subject=Subject("cluster", "mounts"),
         evidence=(EvidenceEntry(name, "/etc/fstab", f"a disk on {places[name][0]}", "not mounted") for name in names),
-        remedies=(mount_volume(cluster, places),),
+        remedies=read_first(cluster, Kind.STORE, "which disks have the newest data")
+        or (mount_volume(cluster, places),),
         severity=Severity.CRITICAL if len(names) >= cluster.majority else None,
     )
 

@@ -59,6 +59,7 @@ from ..remedies.procedures import MOST_STREAMS
 from ..remedies.replicas import refill, rejoin_empty
 from ..remedies.scaling import resubmit, set_replicas
 from ..remedies.single_copies import scale_if_small
+from ..remedies.starting import bring_up
 
 
 @one_sample("only an operator changes a setting")
@@ -192,6 +193,8 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not all(isinstance(each.jetstream, Seen) or each.is_down for each in nodes) and (have or unread):
             first = rejoin or (_read_stores(cluster, lacking, unread) if unread else _ask_servers(lacking))
             remedies = (first, *(each for each in remedies if each.action and stream.by_leader))
+        elif have and all(each.is_down for each in nodes):
+            remedies = bring_up(cluster, lacking)
         yield Finding(
             title=f"The files of stream {stream.name} are missing on {listing(lacking)}",
             detail=f"The stream has {plural(stream.config.num_replicas, 'replica')}, but {state}.",
@@ -356,7 +359,9 @@ def _expected_directories(
     if members:
         return members
     if stream.state is None and (logged := (prediction.assignments or {}).get(StreamKey(stream.account, stream.name))):
-        return {node.name for node in cluster.nodes if prediction.peer(node.name) in logged.peers}
+        # a node that is known only by its address may be any peer
+        named = (node.name for node in cluster.nodes if isinstance(node.server_name, Seen))
+        return {*prediction.node_names} - {name for name in named if prediction.peer(name) not in logged.peers}
     if stream.config.num_replicas >= cluster.size:
         return {node.name for node in cluster.nodes}
     # which nodes are members is not known: short only if fewer have it than must, among all

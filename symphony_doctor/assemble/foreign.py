@@ -33,8 +33,6 @@ def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]
     accepting = {each.server_id for each in every if isinstance(each.server, Seen) or isinstance(each.ping, Seen)}
     given = {each.server_id for each in every if each.address and not each.is_found and each.directory not in presumed}
     size, peers = _peers(own, every)
-    if not size and not any(isinstance(each.server, Seen) for each in every):
-        return {}  # the peers are unknown
     outside = {
         each.server_id: each
         for each in sorted(every, key=lambda each: each.refusal is not None)
@@ -44,6 +42,8 @@ def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]
         and len(peers) >= size
         and peer_id(each.server_name or "") not in peers
     }
+    if not size and len(outside) >= len(accepting) and not any(isinstance(each.server, Seen) for each in every):
+        return {}  # the peers are unknown, and these servers may be most of them
     if accepting:
         return {key: each for key, each in outside.items() if each.refusal is not None}
     is_complete = size > 1 and peers <= {peer_id(each.server_name or "") for each in every}

@@ -264,6 +264,10 @@ def _place_left(
             rest.append((answered, name))
     unread = [at for at, member in enumerate(members) if _is_unread(member, asked)]
     is_certain = len(unread) == len({answered.server_id for answered, _ in rest}) == 1
+    if is_certain:
+        # a directory or a host with the name of another peer is that peer's
+        label = members[unread[0]].node.name.partition(".")[0]
+        is_certain = label == rest[0][1] or peer_id(label) not in stored_peers(each.node for each in members)[1]
     for answered, name in rest:
         if _take(members, answered, name):
             continue

@@ -127,7 +127,8 @@ def still_loading(node: Node) -> Seen[Running] | None:
         return None
     logs = [log for log in node.log.value if log.loading and not log.stopped and log.fatal is None]
     last = max(logs, key=lambda log: log.started_at or 0.0, default=None)
-    if last is None:
+    # the restore of a backup logs the same line, but a server has routes only after it has loaded its store
+    if last is None or (last.routed_at or 0.0) > (last.started_at or 0.0):
         return None
     return Seen(Running(up=False, how="it is still loading its streams", loading=last.loading), last.path)
 

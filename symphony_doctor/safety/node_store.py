@@ -105,7 +105,7 @@ def store_change(node: Node) -> tuple[str, str] | None:
     if not isinstance(node.jetstream, Seen):
         # a server creates its store at its start, so it does not run with one that does not exist
         is_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
-        return None if node.is_up and not is_absent else _stopped_change(node)
+        return None if (node.is_up or node.has_process) and not is_absent else _stopped_change(node)
     used = node.jetstream.value.store_dir
     block = node.nats_config.value.jetstream
     if not used or block is None or block.store_dir is None:

@@ -120,7 +120,7 @@ class WholeCopies(Assignments):
                     if (peer not in lacking or key in lacking[peer]) and peer not in partial.get(key, ())
                 )
             )
-            for key, each in (self.assignments or {}).items()
+            for key, each in (self.assignments or self._live_assignments()).items()
             if each.storage == "file" and not each.is_mirror
         }
         for stream in self._cluster.streams:
