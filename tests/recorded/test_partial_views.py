@@ -1,0 +1,89 @@
+"""Less evidence gives a weaker statement, never a different one. See docs/development/testing.md."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.sources.observation import Snapshot
+from tests.support.recordings import Recording, recording, recordings
+
+from .contradictions import Diagnosis, contradictions
+from .partial_views import views
+
+FULLEST = {"hosts": "system-account-ssh", "lab": "both"}
+"""The other bundles in these folders are real partial views of the same fault."""
+
+UNDECIDABLE = {
+    # the server lists no JWTs; only its own host shows that it cannot write them
+    ("ac010_fault_directory_of_root", "as recorded, only"): {"AC001"},
+    # the signs of a deletion are part of the evidence of the store
+    ("ac012_fault_a_node_misses_the_deletion", "seed, no store"): {"AC001"},
+    # an election is in progress; a live run would take a second sample
+    ("ac008_fault_restored_account", "seed"): {"JS004"},
+    # the log has the refusal; only the server shows that the file is again the one that it has loaded
+    ("cf011_fault_refused_reload", ("seed", "offline")): {"CF011"},
+    # only the server shows that it still has the right name, and needs no restart
+    ("cf014_fault_a_changed_setting-cluster.name-change0-False", "offline"): {"RT001"},
+    # the last errors are seconds old; only the servers show that the routes are back
+    ("lg004_fault_cluster_name", "offline"): {"LG004"},
+    # a peer that is in the routes and does not respond is down, unless the other nodes no longer list it
+    ("rt005_fault_route_to_a_removed_node", "seed, only 2"): {"QU002", "RT003", "JS003"},
+}
+"""By recording and start of the view's name, the checks that have the evidence of a fault for which they are right."""
+
+
+def snapshot(recorded: Recording, name: str) -> Snapshot:
+    return read_bundle(recorded.bundle(name)).snapshot
+
+
+def full_views() -> Iterable[tuple[Recording, str]]:
+    for each in recordings():
+        fullest = FULLEST.get(each.folder.parent.name)
+        yield from ((each, name) for name in each.record["bundles"] if fullest in {name, None})
+
+
+def assert_weaker(recorded: Recording, full: Snapshot, partial: Iterable[tuple[str, Snapshot]]) -> None:
+    expected = Diagnosis.of(full)
+    found = [
+        f"{name}: {each.code} {difference}: {each.finding.title}"
+        for name, view in partial
+        for each, difference in contradictions(Diagnosis.of(view), expected)
+        if not any(
+            folder == recorded.folder.name and name.startswith(start) and each.code in codes
+            for (folder, start), codes in UNDECIDABLE.items()
+        )
+    ]
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize("recorded", [each for group in FULLEST for each in recordings(group)], ids=str)
+def test_real_and_usual_views(recorded: Recording) -> None:
+    snapshots = {name: snapshot(recorded, name) for name in recorded.record["bundles"]}
+    full = snapshots.pop(FULLEST[recorded.folder.parent.name])
+    usual = views(full, only_usual=True) if recorded.folder.parent.name == "hosts" else ()
+    assert_weaker(recorded, full, [*snapshots.items(), *usual])
+
+
+def test_the_comparison_finds_each_difference() -> None:
+    """The report of one fault is no weaker form of that of another."""
+    missing, other, healthy = (
+        Diagnosis.of(snapshot(recording(name), FULLEST["hosts"]))
+        for name in ("hosts/missing-jwt", "hosts/ghost-peer", "healthy/hosts")
+    )
+    assert {words.split()[0] for _, words in contradictions(missing, other)} == {"advises", "blames"}
+    assert "is a false alarm" in {words for _, words in contradictions(missing, healthy)}
+    first = missing.findings[0]
+    claim = replace(first, finding=replace(first.finding, detail="No node has it."))
+    partial = Diagnosis((claim,), missing.marks, missing.down, frozenset({"node3"}))
+    assert [words for _, words in contradictions(partial, missing)] == ['claims "no node"']
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("recorded", "name"), [*full_views()], ids=str)
+def test_all_views(recorded: Recording, name: str) -> None:
+    full = snapshot(recorded, name)
+    assert_weaker(recorded, full, views(full))
