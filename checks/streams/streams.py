@@ -59,7 +59,6 @@ from ..remedies.procedures import MOST_STREAMS
 from ..remedies.replicas import refill, rejoin_empty
 from ..remedies.scaling import resubmit, set_replicas
 from ..remedies.single_copies import scale_if_small
-from ..remedies.starting import bring_up
 
 
 @one_sample("only an operator changes a setting")
@@ -194,7 +193,7 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
             first = rejoin or (_read_stores(cluster, lacking, unread) if unread else _ask_servers(lacking))
             remedies = (first, *(each for each in remedies if each.action and stream.by_leader))
         elif have and all(each.is_down for each in nodes):
-            remedies = bring_up(cluster, lacking)
+            remedies = (Remedy(f"Check again when {listing(lacking)} {verb(len(lacking), 'is', 'are')} up", ()),)
         yield Finding(
             title=f"The files of stream {stream.name} are missing on {listing(lacking)}",
             detail=f"The stream has {plural(stream.config.num_replicas, 'replica')}, but {state}.",
