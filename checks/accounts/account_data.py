@@ -178,7 +178,9 @@ def _remedies(
     assigned = held & streams.assigned
     return (
         _renewal(account, paths, nodes, kept) if held == assigned else _push_alone(account, paths),
-        _set_aside(account, paths) if held and not assigned and streams.disks_tell else _purge(account),
+        _set_aside(account, paths)
+        if held and not assigned and streams.disks_tell
+        else _purge(account, is_deleted=kept is not None),
     )
 
 
@@ -216,11 +218,15 @@ def _push_alone(account: str, paths: Mapping[str, str]) -> Remedy:
     )
 
 
-def _purge(account: str) -> Remedy:
+def _purge(account: str, *, is_deleted: bool) -> Remedy:
+    """Delete the streams. The doctor offers this only if a resolver shows that the account was deleted."""
     return Remedy(
         "If the account was deleted on purpose, delete its streams on all servers, with system-account credentials",
         (Nats(("req", f"$JS.API.ACCOUNT.PURGE.{account}", ""), is_system=True),),
         Risk.DESTRUCTIVE,
+        "account.purge" if is_deleted else None,
+        (("account", account),) if is_deleted else (),
+        is_choice=True,
     )
 
 

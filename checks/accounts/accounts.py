@@ -187,6 +187,10 @@ def _never_pushed(cluster: Cluster, held: Mapping[str, frozenset[str]], where: M
                     "Push the account's JWT from the host with the operator's keys. Or add it to resolver_preload on "
                     "each node",
                     (Run(("nsc", "push", *option("--account", token.name or key))),),
+                    action="account.push",
+                    parameters=(("account", key), ("file", "symphony.config")),
+                    # the copy in symphony.config may lack later revocations
+                    is_choice=True,
                 ),
             ),
         )

@@ -5,7 +5,6 @@ from __future__ import annotations
 from symphony_doctor.api import (
     AnyStep,
     Aside,
-    ByHand,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -111,11 +110,11 @@ def _delete(cluster: Cluster, deletion: Deletion) -> Remedy:
         f"If the account must stay deleted, move its JWT aside on {listing(node.name for node in deletion.holders)}"
         + (f". Then restart {listing(running)}, one node at a time" if running else ""),
         (
-            ByHand(heading="Make sure that the account was deleted on purpose"),
             *(_aside(cluster, node, f"{deletion.token.subject}.jwt") for node in deletion.holders),
             *restart_commands(running, wait=WAIT_UP),
         ),
         Risk.DISRUPTIVE,
+        is_choice=True,
     )
 
 

@@ -56,7 +56,10 @@ def _added(text: str, path: Path, written: str) -> str:
 
 
 def _removed(text: str, path: Path) -> str:
-    at, end = _span(text, path[:-1])[0], _span(text, path)[1]
+    at = _span(text, path[:-1])[0]
+    if path[-1] not in dict(_members(text, at)):
+        return text
+    end = _span(text, path)[1]
     if earlier := [span[1] for _, span in _members(text, at) if span[1] < end]:
         return text[: earlier[-1]] + text[end:]
     after = _skip(text, end)

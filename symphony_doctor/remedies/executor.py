@@ -118,7 +118,7 @@ def batches(steps: Iterable[PlannedStep], scaling: Collection[str] = ()) -> list
     for planned in steps:
         step = planned.step
         key = step.action, step.access.account if step.access else None, planned.cause
-        can_wait = step.risk is Risk.SAFE and (step.access is not None or step.waits)
+        can_wait = step.risk is Risk.SAFE and (step.access is not None or step.waits or step.action == "account.copy")
         batch = open_.get(key) if can_wait else None
         if batch is None or len(batch) >= (_MOST_STREAMS if step.action in scaling else _MOST):
             batch = []

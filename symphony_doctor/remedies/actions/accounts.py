@@ -8,7 +8,7 @@ file. To force that, the JWT is pushed with a trailing newline, which changes it
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import Any
 
@@ -20,6 +20,7 @@ from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, truste
 from symphony_doctor.jetstream.resolvers import LOOKUP, UPDATE, look_up
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.identity import Token
@@ -33,6 +34,7 @@ from symphony_doctor.remedies.actions._words import (
     missing_parameters,
     running_nodes,
 )
+from symphony_doctor.safety.gate import Gate
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -44,7 +46,11 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
         return Refusal("no server is known to be up")
     key = parameters["account"]
     tokens = {node.name: token for node in cluster.nodes if (token := _held(node, key)) is not None}
-    valid = [token for token in tokens.values() if push_obstacle(token, key, cluster) is None]
+    files = {tokens[it.name]: path for it in reversed(cluster.nodes) if it.name in tokens and (path := _path(it, key))}
+    if not tokens and parameters.get("file") == "symphony.config":
+        configs = ((it, it.symphony_config.value) for it in cluster.nodes if isinstance(it.symphony_config, Seen))
+        files = {each.value: location_of(node, config.path) for node, config in configs for each in config.tokens}
+    valid = [token for token in (*tokens.values(), *files) if push_obstacle(token, key, cluster) is None]
     if not valid:
         reasons = sorted({why for token in tokens.values() if (why := push_obstacle(token, key, cluster))})
         return Refusal(f"no node has a valid JWT of the account: {'; '.join(reasons) or 'none found'}")
@@ -55,9 +61,8 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     if not lacking_nodes:
         return Refusal("all resolvers already have the newest JWT of the account")
     paths = tuple(path for node in lacking_nodes if (path := _path(node, key)) is not None)
-    source = next(
-        (path for node in cluster.nodes if tokens.get(node.name) == newest and (path := _path(node, key))), ""
-    )
+    source = files.get(newest, "")
+    restarts = tuple(Restart(node=node.name) for node in lacking_nodes if _started_without(node, key))
     step = Step(
         action="account.push",
         parameters=(
@@ -76,6 +81,8 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
         ),
         risk=Risk.SAFE,
         access=Access(system, (UPDATE, LOOKUP.format(key))),
+        afterwards=restarts,
+        waits=bool(restarts),
     )
     if not source or not _files_suffice(cluster, key, newest):
         return (step,)
@@ -106,32 +113,38 @@ def _files_suffice(cluster: Cluster, key: str, newest: Token) -> bool:
     return any(_path(node, key) and _held(node, key) != newest for node in cluster.nodes)
 
 
-def _as_copy(push: Step, cluster: Cluster, lacking: Iterable[Node]) -> Step:
-    """Turn a push into a copy of the file. A server reads the file whenever it does not have the account in memory."""
+def _as_copy(push: Step, cluster: Cluster, lacking: Sequence[Node]) -> Step:
+    """Turn a push into a copy of the file, which a server reads whenever it does not have the account in memory.
+
+    Once the file is new, no exchange replaces an older JWT in memory (``saveIfNewer``), and no check sees it. So that
+    copy is made only with a restart. If the gate does not agree to one, the push stays.
+    """
     key = push["account"]
     changes = {node.name: words for node, words in zip(lacking, push.changes, strict=True) if _path(node, key)}
-    restarts = [node.name for node in running_nodes(cluster) if node.name in changes and _must_load(node, key, cluster)]
-    return Step(
+    stale = [node.name for node in lacking if not node.is_down and _is_trusted(_held(node, key), key, cluster)]
+    if any(Gate(cluster, is_preview=True).objections((name,), Operation.RESTART) for name in stale):
+        return push
+    return replace(
+        push,
         action="account.copy",
-        # with ``nodes``, the copy is not made without consent to the restart
-        parameters=(*push.parameters, ("node", next(iter(changes))), ("nodes", ",".join(restarts))),
+        parameters=(*push.parameters, ("node", next(iter(changes))), ("nodes", ",".join(stale))),
         title=f"Copy the JWT of {account_words(cluster, key)} to {', '.join(changes)}",
         where=push["files"].replace("\n", ", "),
         changes=tuple(changes.values()),
-        risk=Risk.SAFE,
-        afterwards=tuple(Restart(node=name) for name in restarts),
-        waits=bool(restarts),
+        access=None,
+        afterwards=tuple(dict.fromkeys((*push.afterwards, *(Restart(node=name) for name in stale)))),
+        waits=push.waits or bool(stale),
     )
 
 
-def _must_load(node: Node, key: str, cluster: Cluster) -> bool:
-    """Tell whether a server needs a restart to use a new file.
-
-    It may have an older JWT in memory, which no exchange replaces once the file is new (``saveIfNewer``). Or it has
-    started without the account, and so without its streams.
-    """
-    texts = (each.text for log in items_of(node.log) for each in log.repeated or ())
-    return _is_trusted(_held(node, key), key, cluster) or any(key in text for text in texts)
+def _started_without(node: Node, key: str) -> bool:
+    """Tell whether a server has not loaded the stored streams of an account. It does so only at its start."""
+    if not node.is_up or all(each.account != key for each in items_of(node.stream_directories)):
+        return False
+    if isinstance(node.jetstream, Seen) and any(each.account == key for each in node.jetstream.value.streams):
+        return False
+    lines = (each for log in items_of(node.log) for each in log.repeated or ())
+    return any(each.account == key and not (each.stream or each.is_refusal) for each in lines)
 
 
 def _is_trusted(token: Token | None, key: str, cluster: Cluster) -> bool:
@@ -191,16 +204,16 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
 
 
 async def _copy(step: Step, action_io: ActionIO) -> str:
-    text = (await action_io.read(step["source"]) or b"").rstrip(b"\r\n")
-    if sha256(text).hexdigest() != step["digest"]:
-        raise RepairRefused("the cluster changed since the plan: the planned JWT no longer exists")
-    _judge(text, step, action_io.now)
     old = {path: await action_io.read(path) for path in step["files"].split("\n")}
-    if _newer(filter(None, old.values()), text, step):
-        raise RepairRefused("the account has a newer JWT")
+    text = _planned([*filter(None, (await action_io.read(step["source"]), *old.values()))], step)
+    _judge(text, step, action_io.now)
     action_io.began({"digest": step["digest"], "files": await _before(step, action_io)})
     for path, content in old.items():
-        await action_io.replace(path, content, text, keep=False)
+        is_used = any(trusted_jwts([content or b""], step["account"], step["trusted"].split("\n")))
+        if content is not None and not is_used:
+            # whoever damaged it may own it; a new file belongs to the server's user
+            await action_io.replace(path, content, None, keep=False)
+        await action_io.replace(path, content if is_used else None, text, keep=False)
     return f"wrote {', '.join(old)}"
 
 
@@ -212,24 +225,18 @@ async def _text(step: Step, action_io: ActionIO, servers: int) -> bytes:
     if len(response) < servers:
         # a resolver that did not respond may have a newer JWT, which a push would overwrite
         raise RepairRefused(f"only {len(response)} of {servers} resolvers reported their JWT")
-    candidates += response
-    for content in candidates:
-        text = content.rstrip(b"\r\n")
-        if sha256(text).hexdigest() == step["digest"]:
-            newer = _newer(candidates, text, step)
-            if newer:
-                raise RepairRefused("the cluster changed since the plan: the account has a newer JWT")
-            return text
-    raise RepairRefused("the cluster changed since the plan: the planned JWT no longer exists")
+    return _planned([*candidates, *response], step)
 
 
-def _newer(candidates: Iterable[bytes], text: bytes, step: Step) -> bool:
-    """Tell whether a push would replace a JWT that is not older."""
-    chosen = decode(text)
-    return any(
-        issued_at(other) >= issued_at(chosen) and claims_of(other) != claims_of(chosen)
-        for other in trusted_jwts(candidates, step["account"], step["trusted"].split("\n"))
-    )
+def _planned(contents: Iterable[bytes], step: Step) -> bytes:
+    """Return the planned JWT in some contents, unless it would replace one that is not older."""
+    jwts = list(trusted_jwts(contents, step["account"], step["trusted"].split("\n")))
+    chosen = next((each for each in jwts if sha256(each.text.encode()).hexdigest() == step["digest"]), None)
+    if chosen is None:
+        raise RepairRefused("the cluster changed since the plan: the planned JWT no longer exists")
+    if any(issued_at(other) >= issued_at(chosen) and claims_of(other) != claims_of(chosen) for other in jwts):
+        raise RepairRefused("the cluster changed since the plan: the account has a newer JWT")
+    return chosen.text.encode()
 
 
 def _judge(text: bytes, step: Step, now: float) -> None:
