@@ -234,7 +234,7 @@ def _too_small(
                     EvidenceEntry(node, seen.where, f"{limit} above {size_words(used)}", f"{limit} {size_words(most)}"),
                     *_entries(limit, {node: size}, f"{limit} above {size_words(used)}"),
                 ),
-                remedies=(raise_limit(cluster, node, limit, used),),
+                remedies=(raise_limit(cluster, node, limit, used, f"above {size_words(used)}"),),
                 severity=Severity.ERROR if what == "stored" else None,
             ),
         )

@@ -20,7 +20,6 @@ from symphony_doctor.api import (
     former_system_account,
     is_account_key,
     on_each,
-    size_words,
 )
 from symphony_doctor.internal_api import node_of
 
@@ -115,8 +114,8 @@ def restore_in_file(node: Node, keys: str, former: str, change: SettingChange | 
     return with_action(Remedy(title, on_each((node.name,), open_file("nats.config", change=change))))
 
 
-def raise_limit(cluster: Cluster, name: str, limit: str, used: int) -> Remedy:
-    """Raise max_mem or max_file of a node: to that of another node if it is enough, else as the operator chooses."""
+def raise_limit(cluster: Cluster, name: str, limit: str, used: int, how: str) -> Remedy:
+    """Raise max_mem or max_file of a node: to that of another node if it is enough, else by hand, as ``how`` says."""
     sizes = {
         node.name: (block.max_file if limit == "max_file" else block.max_memory) or 0
         for node in cluster.nodes
@@ -124,7 +123,7 @@ def raise_limit(cluster: Cluster, name: str, limit: str, used: int) -> Remedy:
     }
     key, largest = f"jetstream.{limit}", max(sizes.values(), default=0)
     if largest <= max(used, sizes.get(name, largest)):
-        change = f"raise {limit} in the jetstream block above {size_words(used)}"
+        change = f"raise {limit} in the jetstream block {how}"
         return edit("nats.config", (name,), change, setting=SettingChange(key))
     change = f"set {limit} in the jetstream block to {size_setting(largest)}"
     return edit("nats.config", (name,), change, setting=SettingChange(key, "set", size_setting(largest)))

@@ -37,7 +37,8 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     other's routes and count as one peer. A server without a name is a new peer after every restart.
 
     How it is seen: server_name in VARZ or the greeting, else in nats.config; a running server without one
-    reports its id instead.
+    reports its id instead. Of two servers with one name, the renamed one has the missing peer's name in its log, or as
+    the name of its host.
 
     What else it could be: --node names the same directory twice.
 

@@ -32,9 +32,10 @@ from symphony_doctor.internal_api import gaps_of, node_finding, require, retenti
 
 from ..common.streams import largest_reservations
 from ..common.wording import account_words
-from ..remedies.commands import REPORT_JETSTREAM, edit, push_commands, report
+from ..remedies.commands import REPORT_JETSTREAM, push_commands, report
 from ..remedies.requests import with_request
 from ..remedies.scaling import edit_stream
+from ..remedies.settings import raise_limit
 from ..remedies.starting import fatal_line
 
 
@@ -147,8 +148,7 @@ def _limits(cluster: Cluster, node: str, seen: Seen[JetStream], most: float, ful
         is_file = name == "max_file"
         held = (each for each in jetstream.streams if each.config.is_file is is_file)
         largest = _largest(cluster, held, stored) if what == "stored" else ""
-        change = f"raise {name} in the jetstream block to the same value as on all other nodes"
-        raising = edit("nats.config", (node,), change)
+        raising = raise_limit(cluster, node, name, used, "to the same value as on all other nodes")
         yield node_finding(
             title=f"JetStream on {node} is at {percent:.0f} % of {name}: {size_words(used)} {what} of "
             f"{size_words(limit)}",

@@ -16,10 +16,11 @@ from symphony_doctor.model.steps import Doctor, Edit, Nats, Stop
 from symphony_doctor.remedies.actions.accounts import push
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import changed, installed_checks, judge
+from symphony_doctor.workflows.fix import all_actions
 from symphony_doctor.workflows.gather import cluster_of
 from tests.support.recordings import Recording, recording, recordings
-from tests.unit.remedies.test_plan import ACTIONS
 
+ACTIONS = all_actions((), print)
 VIEWS = [
     (each, name)
     for each in (*recordings("lab"), *recordings("hosts"), *recordings("checks"))
@@ -28,7 +29,7 @@ VIEWS = [
 ]
 BY_HAND = (
     # the value is a decision, or unknown
-    "with JetStream limits", "with a higher limit", "raise max_connections", "in the jetstream block above",
+    "with JetStream limits", "with a higher limit", "raise max_",
     "a name in the certificate", "a directory of this cluster alone", "different tags", "that expires later",
     "with a later expiry", "add a route to node", "the address of each other node", "address that users open",
     "an address at which clients reach", "as in a backup", "the key that encrypted", "Restore the cluster block",
@@ -61,7 +62,7 @@ def test_an_exact_edit_or_jwt_request_can_be_planned(recorded: Recording, name: 
             assert not any(each.change.operation for each in remedy.procedure if isinstance(each, Edit) and each.change)
             assert not is_read or any(each in remedy.title for each in BY_HAND), remedy.title
         elif is_read:
-            steps = ACTIONS.actions[remedy.action].plan(dict(remedy.parameters), cluster)
+            steps = ACTIONS[remedy.action].plan(dict(remedy.parameters), cluster)
             assert not isinstance(steps, Refusal), steps.reason
 
 
@@ -72,7 +73,7 @@ def test_of_two_servers_with_one_name_the_renamed_one_is_edited(view: str) -> No
     parameters = dict(finding.remedies[0].parameters)
     node = cluster.node(parameters["nodes"])
     assert node.directory is not None if view.endswith("its-node") else "node2" in node.name
-    assert isinstance(ACTIONS.actions["config.set"].plan(parameters, cluster), Refusal) == (node.directory is None)
+    assert isinstance(ACTIONS["config.set"].plan(parameters, cluster), Refusal) == (node.directory is None)
 
 
 def test_without_a_sign_of_the_renamed_server_the_other_nodes_are_read() -> None:

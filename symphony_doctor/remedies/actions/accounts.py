@@ -92,7 +92,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
 
 
 def _files_suffice(cluster: Cluster, key: str, newest: Token) -> bool:
-    """Tell whether a JWT can be copied instead: there is no system account, and the files show all that matters."""
+    """Tell whether a JWT can be copied instead: the system account is missing, and the files show enough."""
     # only the system account can ask a resolver
     if any(isinstance(node.resolver_accounts, Seen) for node in cluster.nodes):
         return False
