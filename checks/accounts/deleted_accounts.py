@@ -5,6 +5,7 @@ from __future__ import annotations
 from symphony_doctor.api import (
     AnyStep,
     Aside,
+    ByHand,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -107,13 +108,17 @@ def _delete(cluster: Cluster, deletion: Deletion) -> Remedy:
     """Remove all files before the first restart: a node that starts would fetch the JWT from any that is left."""
     running = [node.name for node in deletion.holders if not node.is_down]
     return Remedy(
-        f"If the account must stay deleted, move its JWT aside on {listing(node.name for node in deletion.holders)}"
+        "If the account must stay deleted, delete it again. "
+        f"By hand, move its JWT aside on {listing(node.name for node in deletion.holders)}"
         + (f". Then restart {listing(running)}, one node at a time" if running else ""),
         (
+            ByHand(heading="Make sure that the account was deleted on purpose"),
             *(_aside(cluster, node, f"{deletion.token.subject}.jwt") for node in deletion.holders),
             *restart_commands(running, wait=WAIT_UP),
         ),
         Risk.DISRUPTIVE,
+        "account.delete",
+        (("account", deletion.token.subject),),
         is_choice=True,
     )
 

@@ -1,11 +1,11 @@
-"""Changes of an account that the operator decides on: sign its JWT with a trusted key, or delete its streams."""
+"""Changes of an account that the operator decides on: sign its JWT anew, delete it, or delete its streams."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from hashlib import sha256
 
-from symphony_doctor.formats.nats import nkey
+from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, claims_of, operator_seed, reissued
 from symphony_doctor.formats.nats.seeds import seeds_in
@@ -20,10 +20,12 @@ from symphony_doctor.model.steps import Restart
 from symphony_doctor.remedies.actions._words import account_words, client_of, location_of
 
 _PURGE = "$JS.API.ACCOUNT.PURGE.{}"
+_DELETE = "$SYS.REQ.CLAIMS.DELETE"
 _NOT_ALL = Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
 
 
-def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _seed_file(cluster: Cluster) -> str | Refusal:
+    """Return a symphony.config with which the doctor can sign for the operator, if all nodes are up."""
     files = [
         location_of(node, config.value.path)
         for node in cluster.nodes
@@ -31,9 +33,13 @@ def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
         and trusted_signers(cluster) & {each.public_key for each in config.value.seeds}
     ]
     if not files:
-        return Refusal("no symphony.config has the seed of a key that the operator lists. Reissue the JWTs with nsc")
-    if not all(node.is_up for node in cluster.nodes):
-        return _NOT_ALL
+        return Refusal("no symphony.config has the seed of a key that the operator lists. Use nsc")
+    return files[0] if all(node.is_up for node in cluster.nodes) else _NOT_ALL
+
+
+def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    if isinstance(file := _seed_file(cluster), Refusal):
+        return file
     steps = []
     for key in parameters.get("accounts", "").split(","):
         tokens = {each.token for node in cluster.nodes for each in items_of(node.account_claims) if each.key == key}
@@ -41,7 +47,7 @@ def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
             return Refusal(f"the nodes do not have one intact JWT of {account_words(cluster, key)}. Reissue it by hand")
         step = Step(
             action="account.reissue",
-            parameters=(("account", key), ("digest", token.digest), ("from", files[0]), _servers(cluster)),
+            parameters=(("account", key), ("digest", token.digest), ("from", file), _servers(cluster)),
             title=f"Sign the JWT of {account_words(cluster, key)} with a key of the operator, and push it",
             where="all resolvers",
             changes=(f"all claims that {token.issuer} has signed become valid",),
@@ -72,6 +78,40 @@ async def _reissue(step: Step, action_io: ActionIO) -> str:
     except JwtChangeError as error:
         raise RepairFailed(str(error)) from None
     return f"all resolvers have the JWT, signed by {new.issuer}"
+
+
+def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    if isinstance(file := _seed_file(cluster), Refusal):
+        return file
+    key = parameters.get("account", "")
+    step = Step(
+        action="account.delete",
+        parameters=(("account", key), ("from", file), _servers(cluster)),
+        title=f"Delete {account_words(cluster, key)} on all nodes",
+        where="all resolvers",
+        changes=("its users are disconnected, and its streams in memory are lost; those on disk stay",),
+        risk=Risk.DESTRUCTIVE,
+        access=Access(system_account(cluster) or "", (*SUBJECTS, _DELETE)),
+        confirm=key,
+    )
+    return (step,)
+
+
+async def _delete(step: Step, action_io: ActionIO) -> str:
+    copies = await read_copies(client_of(action_io), step["account"])
+    seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
+    try:
+        old = copies.newest(int(step["servers"]))
+        seed = operator_seed(old, seeds, copies.trusted)
+    except JwtChangeError as error:
+        raise RepairRefused(str(error)) from None
+    claims = {"sub": nkey.public_of_seed(seed), "nats": {"accounts": [old.subject], "type": "generic", "version": 2}}
+    request = jwt_make.encode(claims, seed, issued_at=int(action_io.now))
+    action_io.began({"kept": (kept := action_io.keep(old.text.encode()))})
+    confirmed, refusals = await client_of(action_io).change_all(_DELETE, request.encode(), copies.servers)
+    if refusals or confirmed < copies.servers:
+        raise RepairFailed(refusals[0] if refusals else f"{confirmed} of {copies.servers} servers responded")
+    return f"all resolvers have deleted it; its JWT is kept as {kept}"
 
 
 def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -110,6 +150,15 @@ reissue = Action(
     plan=_plan_reissue,
     apply=_reissue,
     why_no_undo="the servers refuse the former JWT",
+    needs_quorum=False,
+)
+
+delete = Action(
+    name="account.delete",
+    title="Delete an account on the nodes that have missed its deletion",
+    plan=_plan_delete,
+    apply=_delete,
+    why_no_undo="the account returns only with a push of its JWT and a restart of each node",
     needs_quorum=False,
 )
 

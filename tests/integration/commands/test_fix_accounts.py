@@ -139,8 +139,8 @@ def test_a_missed_deletion_is_completed_only_by_choice(lab: Lab) -> None:
     key = common.user(lab, "bob").key
     asyncio.run(faults.deletion_missed(lab, "bob", "node3"))
     fix(lab, "--select", "AC001,AC012", "--restart")
-    assert [common.jwt_file(lab, each, key).exists() for each in common.names(lab)] == [False, False, True]
-    fix(lab, *chosen(lab, "AC012"), "--restart", "--allow-pause", has_system=True)
+    assert logs_in(lab, "node3", "bob")
+    fix(lab, *chosen(lab, "AC012"), "--yes-destructive", key, has_system=True)
     assert (logs_in(lab, "node3", "bob"), logs_in(lab, "node3")) == (False, True)
 
 
@@ -162,6 +162,8 @@ def test_the_accounts_of_a_retired_key_are_signed_anew_by_choice(lab: Lab) -> No
     fix(lab, has_system=True)
     assert not logs_in(lab, "node2")
     fix(lab, *chosen(lab, "AC009"), "--restart", "--allow-pause", has_system=True)
+    # the gate refuses a restart while the streams elect their first leaders; the report then offers it
+    fix(lab, "--restart", has_system=True)
     new = decode(common.jwt_file(lab, "node2", owner.key).read_text())
     assert claims_of(new)["nats"] == claims_of(decode(owner.jwt))["nats"]
     for node in common.names(lab):
