@@ -146,10 +146,11 @@ def _name_server(cluster: Cluster, node: str) -> Remedy:
 
 def _is_pending(node: Node | None, name: str) -> bool:
     """Tell whether nats.config has a name that the server does not run under yet."""
-    if node is None or not isinstance(node.nats_config, Seen) or not isinstance(node.server, Seen):
+    if node is None or not isinstance(node.nats_config, Seen):
         return False
     written = node.nats_config.value.server_name
-    return written is not None and written.value == name != node.server.value.server_name
+    running = next((each.value.server_name for each in (node.server, node.greeting) if isinstance(each, Seen)), name)
+    return written is not None and written.value == name != running
 
 
 def _configured(node: str, change: str, name: str) -> Remedy:

@@ -36,6 +36,7 @@ from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.steps import Restart
 from symphony_doctor.remedies.plan import lack_of_room, repair_of
 from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
 from symphony_doctor.remedies.step_io import Compose, Join, StepIO
@@ -379,8 +380,13 @@ class Executor(Struct, frozen=True):
         """Diagnose until the findings are gone or the time is over. ``known`` are the findings before the steps."""
         awaited = [each for each in made if each.audit is None or not each.audit.is_rolled_back]
         repaired = {each.planned.finding for each in awaited}
+        # a server that gets the JWT of an account misses its streams until the restart that follows
+        of_accounts = (each.planned.step for each in made if "account" in dict(each.planned.step.parameters))
+        pending = {it.node for step in of_accounts if step.waits for it in step.afterwards if isinstance(it, Restart)}
 
         def is_new(found: ReportedFinding) -> bool:
+            if found.finding.nodes and pending.issuperset(found.finding.nodes):
+                return False
             # a finding that an earlier fault explains can appear late; the step did not cause it
             return found.severity >= Severity.ERROR and found.id not in known and found.cause not in known
 

@@ -193,6 +193,9 @@ class Repair:
         self.restarts |= Permit.RESTART in whole.permits or any(each.command for each in whole.restarts)
         self._attempted |= whole.repaired
         async with AsyncExitStack() as stack:
+            if self.restarts and (request := _keeping_names(frame.request, frame.cluster, whole)) != frame.request:
+                stack.callback(setattr, frame, "request", frame.request)
+                frame.request = request
             if whole.key is not None:
                 self._permits -= {Permit.SYSTEM_KEY}
                 await stack.enter_async_context(
@@ -290,6 +293,15 @@ class Repair:
         if not self.restarts:
             frame.dialogue.tell(afterwards_text(outcomes, _printer(cluster, frame.request)))
         return outcomes
+
+
+def _keeping_names(request: Request, cluster: Cluster, whole: WholePlan) -> Request:
+    """Keep the names of nodes whose server_name changes, because the plan restarts them under these."""
+    renamed = {each.step["node"] for each in whole.plan.steps if ("key", "server_name") in each.step.parameters}
+    names = {each.directory: each.name for each in cluster.nodes if each.name in renamed}
+    return replace(
+        request, directories=tuple(replace(it, name=names.get(it.place, it.name)) for it in request.directories)
+    )
 
 
 def has_settled(report: Report, known: Collection[str], *, is_electing: bool) -> bool:

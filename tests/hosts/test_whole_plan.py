@@ -55,3 +55,14 @@ def test_after_a_selected_repair_the_screen_has_the_other_fault(tmp_path):
             done = lab["node1"].doctor("fix --select JS001 --system-key --temporary-keys --yes --ssh")
         assert (done.status, "Healthy" in done.out) == (0, False)
         assert "symphony-doctor fix --select CF008 --restart " in done.out
+
+
+def test_a_server_that_gets_its_name_back_is_restarted(tmp_path):
+    """The edit changes the name under which the doctor knows the node."""
+    with lab_of_hosts(tmp_path) as lab:
+        asyncio.run(lab.break_("duplicate-server-name"))
+        pids = [node.pid for node in lab.nodes]
+        with lab.following():
+            done = lab["node1"].doctor("fix --select RT004 --restart --system-key --yes --ssh")
+        assert (done.status, restarted(lab, pids)) == (0, ["node2"]), done.out
+        assert roots(lab["node1"].doctor("run --json --wait 60s --ssh")) == []

@@ -1,4 +1,4 @@
-"""Changes of an account that the operator decides on: sign its JWT anew, delete it, or delete its streams."""
+"""Changes of an account that the operator decides on: reissue its JWT, delete it, or delete its streams."""
 
 from __future__ import annotations
 

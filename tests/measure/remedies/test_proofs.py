@@ -20,7 +20,6 @@ def test_every_remedy_that_changes_something_is_followed_in_a_scenario() -> None
 
 
 BY_HAND = {
-    "_purge": "it deletes all data of an account without a backup, and the alternative is to bring the account back",
     "_save_open_files": "it restores a backup, which is the only copy for that time",
     "adopt": "it races with the server's sweep; `fix` has cluster.join where that applies",
     "back_up_and_restore": "it restores backups",
