@@ -9,7 +9,6 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
-    Iterable,
     Iterator,
     Kind,
     Mapping,
@@ -26,6 +25,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import node_finding
 
+from ..common.unread import read_first
 from ..common.wording import AT_RISK, account_words
 from ..remedies.commands import restart_commands
 from ..remedies.restoring import is_saved, restore_from_backup
@@ -109,16 +109,23 @@ def _buckets_missing(cluster: Cluster, subject: Subject, what: str, values: Mapp
     )
 
 
-def _remedies(cluster: Cluster, node: str, buckets: Iterable[str]) -> tuple[Remedy, ...]:
+def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Remedy, ...]:
+    # they keep the messages of the former bucket, and do not follow a new one
+    mirrors = [each for each in cluster.streams if each.name in buckets and each.config.mirror is not None]
     create = Remedy(
         f"Restart Symphony on {node} while the cluster has a quorum. It then creates the missing buckets, "
         "without their former data",
         restart_commands((node,)),
         Risk.DISRUPTIVE,
+        brings=("JS008",) if mirrors else (),
     )
     if cluster.symphony_account is None:
         return (create,)
     streams = [StreamKey(cluster.symphony_account, bucket) for bucket in buckets]
     # a bucket that Symphony has created again is in the way of the restore
     restore = restore_from_backup(cluster, streams, then="Do this before any restart")
-    return (restore, create) if is_saved(cluster, streams) else (create, restore)
+    if is_saved(cluster, streams):
+        return restore, create
+    holders = {name for each in mirrors for name in each.listed_by | each.assigned}
+    reading = read_first(cluster, Kind.NATS_CONFIG, "whether their mirrors can be rebuilt", holders)
+    return *(each for each in reading if each.commands), create, restore

@@ -285,7 +285,9 @@ def _directory_remedies(
         # after a restart, such a copy can be current with a part of the messages
         source = None if leader.name in whole else node_of(cluster, whole[0])
         anew = refill(cluster, stream, source)
-        return (replace(anew, title=f"{anew.title}. Scale it back also after error 10051", is_choice=False),)
+        # it takes the place of a restart, and ``nodes`` makes it need the same consent
+        anew = replace(anew, parameters=(*anew.parameters, ("nodes", ",".join(nodes))), is_choice=False)
+        return (replace(anew, title=f"{anew.title}. Scale it back also after error 10051"),)
     may_lead = leader.name in nodes if leader is not None else not stream.directories
     if may_lead and unread and not stream.directories:
         return (_read_stores(cluster, nodes, unread),)

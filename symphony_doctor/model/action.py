@@ -60,7 +60,7 @@ class Step(Struct, frozen=True):
 
     @property
     def stops(self) -> tuple[str, ...]:
-        """Return the nodes that the step itself stops and starts: its parameter ``nodes``."""
+        """Return the nodes that the step takes out of service, which needs ``--restart``: its parameter ``nodes``."""
         return tuple(filter(None, dict(self.parameters).get("nodes", "").split(",")))
 
     @property

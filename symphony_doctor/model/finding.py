@@ -88,6 +88,8 @@ class Remedy(Struct, frozen=True):
     """the right repair depends on the state of the servers; `fix` gets the system account and diagnoses again"""
     is_choice: bool = False
     """the operator must decide, so `fix --yes` applies it only if ``--select`` has the ID of its finding"""
+    brings: tuple[str, ...] = ()
+    """the checks that find more to repair once this remedy is applied; its command of `fix` selects them too"""
     alone: Remedy | None = None
     """the remedy with only its own restarts, if several findings share theirs"""
 

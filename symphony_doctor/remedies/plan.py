@@ -118,7 +118,9 @@ def proposals(found: ReportedFinding) -> list[Remedy]:
     actions = [each for each in remedies if each.action or each.refused_action]
     procedures = [each for each in remedies[:1] if each not in actions and is_procedure(each)]
     every = [*procedures, *actions[:1], *(each for each in actions[1:] if each.risk is Risk.SAFE)]
-    return [*every[:1], *(each for each in every[1:] if not each.is_choice)]
+    # a decision of the operator is no substitute for another repair, nor for a restart
+    restarts = remedies[:1] != every[:1] and any(step.operation for step in remedies[0].procedure)
+    return [each for at, each in enumerate(every) if not (each.is_choice and (at or restarts))]
 
 
 def is_choice(found: ReportedFinding) -> bool:
@@ -232,7 +234,7 @@ def _not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
 
 def _not_controlled(names: list[str], repair_access: RepairAccess) -> str:
     if not repair_access.shells:
-        return "the repair stops nodes. Use --restart"
+        return "the repair stops nodes or their replicas. Use --restart"
     return f"the directory of {', '.join(sorted(names))} is missing. Use --ssh or --node"
 
 

@@ -66,7 +66,8 @@ def with_fix_commands(
         if whole.permits <= permits_of(given):
             repaired = repaired.difference(attempted)
         flags = (*Permit.options(whole.permits), *_credentials(whole, request))
-        command = ("symphony-doctor", "fix", "--select", selection, *flags, *options)
+        selected = ",".join((selection, *sorted({it for each in sample for it in each.finding.remedies[0].brings})))
+        command = ("symphony-doctor", "fix", "--select", selected, *flags, *options)
         actions = {each.finding: each.step.action for each in whole.plan.steps}
         kinds = {_kind(each): actions.get(each.id) for each in sample if each.id in repaired}
         reasons = {each.finding: each.reason for each in whole.plan.declined}

@@ -47,3 +47,9 @@ def test_a_file_that_needs_a_restart_is_not_copied_if_the_gate_objects():
     whole = operator.plan("AC002", {Permit.RESTART})
     assert not whole.has_work
     assert "must not restart now. Unknown" in whole.plan.declined[0].reason
+
+
+def test_the_command_for_a_system_bucket_also_repairs_its_mirrors():
+    assert Operator("system-bucket-missing", "symphony-seed-any-node").offers() == {}
+    (offer,) = Operator("system-bucket-missing", "system-account-ssh").offers().values()
+    assert offer[3:] == ("JS005,JS008", "--restart")

@@ -130,6 +130,7 @@ def test_an_interest_stream_does_not_get_its_files_from_a_restart(view: str, nod
     assert remedy.needs_system_account == (view == "symphony-seed-ssh")
     if not remedy.needs_system_account:
         (step,) = streams.refill.plan(dict(remedy.parameters), cluster)
+        assert step.stops
         assert step["leader"] in {"node1", "node2", "node3"} - {node}
 
 

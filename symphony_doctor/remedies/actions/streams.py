@@ -192,7 +192,8 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     steps = _scaling("stream.refill", replace(found, state=state), cluster, (1, wanted), title, change)
     if isinstance(steps, Refusal):
         return steps
-    return tuple(replace(it, parameters=(*it.parameters, ("leader", leader)), risk=Risk.DISRUPTIVE) for it in steps)
+    more = ("leader", leader), ("nodes", parameters.get("nodes", ""))
+    return tuple(replace(it, parameters=(*it.parameters, *more), risk=Risk.DISRUPTIVE) for it in steps)
 
 
 async def _apply_refill(step: Step, action_io: ActionIO) -> str:
