@@ -155,7 +155,7 @@ class Planner:
         undecided = tuple(
             each for each in report.roots if gets_key and (first := first_remedy(each)) and first.needs_system_account
         )
-        given, skipped = report, {each.id for each in undecided}
+        skipped = {each.id for each in undecided}
         report = replace(report, findings=tuple(it for it in report.findings if skipped.isdisjoint((it.id, it.cause))))
         plan = make_plan(name, report, self.cluster, self._actions.values(), access, extra=self._options.parameters)
         plan = replace(plan, steps=tuple(it for it in plan.steps if (it.finding, it.step.action) not in tried))
@@ -167,17 +167,6 @@ class Planner:
         restarts = (
             tuple(self._restarts(plan.steps, waiting, roots, permits, tried)) if Permit.RESTART in permits else ()
         )
-        obstacles = {each.node: each.obstacle for each in restarts if each.obstacle}
-        for each in (it for it in plan.steps if it.step.waits):
-            # without its restart, such a step would only hide the fault
-            if node := next((it for it in each.step.stops if it in obstacles), ""):
-                blocked = {it.finding for it in plan.steps if it.step.waits and node in it.step.stops}
-                rest = replace(
-                    given, findings=tuple(it for it in given.findings if blocked.isdisjoint((it.id, it.cause)))
-                )
-                less = self._plan(name, rest, permits, [it for it in roots if it.id not in blocked], tried)
-                reason = f"{node} must not restart now. {obstacles[node]}"
-                return declining(less, (it for it in given.findings if it.id in blocked), reason)
         used = {permit for each in restarts if each.is_possible for permit in each.permits}
         used |= {Permit.TEMPORARY_KEYS} if keyless or any(it.finding.subject.account for it in undecided) else set()
         used |= {Permit.RESTART} if undecided or any(each.step.stops for each in plan.steps) else set()

@@ -44,9 +44,7 @@ def test_a_file_that_needs_a_restart_is_not_copied_if_the_gate_objects():
     """The new file would hide that the server still has the old JWT."""
     operator = Operator("stale-jwt", "symphony-seed-ssh")
     assert operator.plan("AC002", Permit).repaired
-    whole = operator.plan("AC002", {Permit.RESTART})
-    assert not whole.has_work
-    assert "must not restart now. Unknown" in whole.plan.declined[0].reason
+    assert not operator.plan("AC002", {Permit.RESTART}).has_work
 
 
 def test_the_command_for_a_system_bucket_also_repairs_its_mirrors():

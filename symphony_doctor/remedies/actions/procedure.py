@@ -38,6 +38,7 @@ from symphony_doctor.model.steps import (
     Verbatim,
     Wait,
 )
+from symphony_doctor.model.words import plural
 from symphony_doctor.remedies.actions.config import edited
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.refusal import danger_words
@@ -200,7 +201,7 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
             nodes, running = tuple(stopped), tuple(name for name in running if name in stopped)
         await _put_back(replaced, nodes, running, action_io)
         raise RepairFailed(f"{error}; all files were restored") from None
-    return f"{len(replaced)} files and directories were replaced; the old ones are kept"
+    return f"replaced {plural(len(replaced), 'path')}; the old content is kept"
 
 
 async def _contents(every: Sequence[_Executable], action_io: ActionIO) -> list[Mapping[str, bytes]]:
@@ -311,7 +312,7 @@ async def _undo(_step: Step, before: Mapping[str, Any], action_io: ActionIO) -> 
         raise RepairRefused("nothing to undo: no file was replaced")
     action_io.began(before)
     await _put_back(replaced, before["nodes"], before["running"], action_io)
-    return f"{len(replaced)} files and directories of {', '.join(before['nodes'])} were restored"
+    return f"restored {plural(len(replaced), 'path')} on {', '.join(before['nodes'])}"
 
 
 procedure = Action(
