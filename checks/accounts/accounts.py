@@ -367,13 +367,18 @@ def _foreign_accounts(
     cluster: Cluster, issuers: dict[str, set[str]], has_data: Callable[[str], bool]
 ) -> dict[str, list[str]]:
     """Return keys of other operators that signed several accounts, all of them without data here."""
-    if any(isinstance(node.account_files, Seen) and isinstance(node.operator, Missing) for node in cluster.nodes):
-        return {}  # that node may trust the key
+    # a node whose operator is unknown may trust the key
+    judged = {
+        key
+        for node in cluster.nodes
+        if isinstance(node.operator, Seen) and isinstance(node.accounts, Seen)
+        for key in node.accounts.value
+    }
     operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
     foreign = {
         issuer: sorted(accounts)
         for issuer, accounts in sorted(issuers.items())
-        if len(accounts) > 1 and operators and not any(is_trusted(issuer, operator) for operator in operators)
+        if len(accounts & judged) > 1 and not any(is_trusted(issuer, operator) for operator in operators)
     }
     return {issuer: accounts for issuer, accounts in foreign.items() if not any(map(has_data, accounts))}
 

@@ -544,6 +544,7 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
             for entry in _evidence(name, unused[name][0].path, "used by a server", unused[name][1])
         )[:_MOST_EVIDENCE],
         remedies=read_first(cluster, Kind.STORE, "which nodes have changed their store")
+        or read_first(cluster, Kind.NATS_CONFIG, "which store is in use")
         or (
             put_back_single_copies(cluster, {name: (store.path, keys) for name, (store, keys) in unused.items()})
             if cluster.majority <= len(names) < cluster.size and all(_is_single(cluster, key) for key in streams)

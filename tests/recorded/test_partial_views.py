@@ -18,6 +18,12 @@ FULLEST = {"hosts": "system-account-ssh", "lab": "both"}
 """The other bundles in these folders are real partial views of the same fault."""
 
 UNDECIDABLE = {
+    # only the server shows that it does not run the replica, so the same copy is repaired in another way
+    ("absent-replica", ("symphony-seed-ssh", "meta-log-ssh")): {"JS002"},
+    # the files are missing; the full view knows that the stream is new, and reports it from a later sample
+    ("single-copy-without-files", ("seed", "offline")): {"JS002"},
+    # without the peers of the meta group, a server of another identity looks like one of another cluster
+    ("id007_fault_the_wizard_ran_on_a_node_whose_files_are_not_read", "as recorded, no store"): {"RT009", "QU003"},
     # the server lists no JWTs; only its own host shows that it cannot write them
     ("ac010_fault_directory_of_root", "as recorded, only"): {"AC001"},
     # the signs of a deletion are part of the evidence of the store
