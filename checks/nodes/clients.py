@@ -43,7 +43,7 @@ _CLOSED = report("connections", "--state", "closed")
     needs=(Kind.LOST_CLIENTS,),
     explained_by=(
         *DIVIDED,
-        *(Because(code, Same.CLUSTER) for code in ("AC001", "AC003", "AC008", "AC009", "AC012")),
+        *(Because(code, Same.CLUSTER) for code in ("AC001", "AC003", "AC008", "AC009", "AC012", "CF004")),
         Because("ID006", Same.CLUSTER, kind="account", severity=Severity.ERROR),
     ),
 )

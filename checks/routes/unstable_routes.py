@@ -75,7 +75,8 @@ def route_unstable(
         node = cluster.node(name)
         peer = _peer(cluster, node, event) if node is not None and event.count >= least_losses else None
         other = servers.get(peer or "")
-        if peer is not None and not _is_restart(node, other, event):
+        # a route to its own name was one to a second server with that name: see RT004
+        if peer is not None and (other is None or other.name != name) and not _is_restart(node, other, event):
             pair = tuple(sorted({name, other.name if other else peer}))
             lost.setdefault(pair, []).append((name, event))
     if lost:

@@ -46,6 +46,11 @@ def test_rt010_near_miss_restarts() -> None:
     assert silent("RT010", losing(1800, 900, 60, message=closed))
 
 
+def test_rt010_near_miss_a_former_namesake() -> None:
+    """Another server had the name of this one, until that was repaired."""
+    assert silent("RT010", losing(90, 60, 30, others=("node2",)))
+
+
 def test_rt010_near_miss_long_ago() -> None:
     """A route broke once a night, or some hours ago."""
     assert silent("RT010", losing(180_000, 93_600, 7200, 60))
