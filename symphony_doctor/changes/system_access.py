@@ -105,9 +105,14 @@ def plan_key(
         return PUSH_ONLY
     nodes = {each.name: each for each in cluster.nodes if each.name in shells and access.has_files(each.name)}
     flaws = {name: _flaw(cluster, node, shells[name]) for name, node in nodes.items()}
-    if name := next((each for each in restarting if flaws.get(each) == ""), ""):
+    unshared = [each.name for each in cluster.nodes if each.is_up and _has_no_full_resolver(each)]
+    # the caller's edit can give such a node its resolver before the restart
+    if name := next((each for each in restarting if flaws.get(each) == "" or each in unshared), ""):
         lines: tuple[str, ...] = (_KEY, f"{name} reads it at its next start, so it needs no further restart.")
         return KeyPlan(name, is_extra=False, lines=lines)
+    if unshared:
+        # its streams may lack that replica too, and would lose their quorum with another node
+        return Refusal(f"the system account cannot get a key: {unshared[0]} has no full resolver. Repair CF004 first")
     gate = Gate(cluster, is_preview=True)
 
     def cost(node: Node) -> tuple[bool, int, bool]:
@@ -125,6 +130,11 @@ def plan_key(
             lines = (_KEY, *_costs(gate, node, shells[node.name]), _PAUSE)
             return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
     return _refusal(gate, access, flaws, reasons)
+
+
+def _has_no_full_resolver(node: Node) -> bool:
+    config = node.nats_config
+    return isinstance(config, Seen) and config.value.resolver is not None and config.value.resolver.directory is None
 
 
 def _refusal(gate: Gate, access: RepairAccess, flaws: Mapping[str, str], reasons: Sequence[str]) -> Refusal:
@@ -216,6 +226,10 @@ class _Addition:
     async def begin(self) -> None:
         """Spread the key if a server accepts it already. Otherwise, leave it to the next start of the node."""
         async with self._reporting():
+            node = self._frame.cluster.node(self._plan.node)
+            if node is not None and _has_no_full_resolver(node):
+                self._frame.key_starts[node.name] = self._around_start
+                return
             await self._find()
             if await self._key.accepting():
                 self._begin_step()

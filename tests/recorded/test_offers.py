@@ -3,7 +3,9 @@
 import pytest
 
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.system_access import plan_key
 from symphony_doctor.model.plan import Permit
+from symphony_doctor.workflows.fix_planner import Planner
 
 from .operators import VIEWS, Operator
 
@@ -51,3 +53,11 @@ def test_the_command_for_a_system_bucket_also_repairs_its_mirrors():
     assert Operator("system-bucket-missing", "symphony-seed-any-node").offers() == {}
     (offer,) = Operator("system-bucket-missing", "system-account-ssh").offers().values()
     assert offer[3:] == ("JS005,JS008", "--restart")
+
+
+def test_no_healthy_node_restarts_for_the_key_while_another_has_no_resolver():
+    operator = Operator("resolver-memory", "monitoring-port-ssh")
+    access = Planner(operator.cluster, operator.request, RepairOptions(), {}, operator.services).access(Permit)
+    assert "Repair CF004 first" in plan_key(operator.cluster, access, access.shells).reason
+    key = plan_key(operator.cluster, access, access.shells, ["node2"])
+    assert (key.node, key.is_extra) == ("node2", False)
