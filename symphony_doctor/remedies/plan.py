@@ -76,10 +76,11 @@ def make_plan(
     taken.sort(key=lambda item: (risk_of_root.get(roots[item[0].id], 0), order[item[0].id]))
     planned: list[PlannedStep] = []
     for found, steps in taken:
+        problem = f"{found.finding.title}. The repair is your decision" if is_choice(found) else found.finding.title
         for step in steps:
             cause = roots[found.id] if roots[found.id] != found.id else None
             number = f"{name}-{len(planned) + 1}"
-            planned.append(PlannedStep(number, found.id, found.code, found.finding.title, step, cause))
+            planned.append(PlannedStep(number, found.id, found.code, problem, step, cause))
     return Plan(name, tuple(planned), tuple(declined))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import block_lines, blocks_of
-from symphony_doctor.model.command import Command
+from symphony_doctor.model.command import Command, shell_line
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedRestart, PlannedStep
@@ -108,7 +108,9 @@ def next_text(report: Report, diagnosis: str) -> str:
     offers = ((each, it.fix_command) for each in problems for it in each.finding.remedies if it.fix_command)
     if offer := next(offers, None):
         return f"To repair {offer[0].code}:\n  {offer[1]}\n"
-    return f"{left_text(report)}To see the steps:\n  {diagnosis}\n" if problems else ""
+    if problems:
+        return f"{left_text(report)}To see the steps:\n  {diagnosis}\n"
+    return f"To see the rest:\n  {shell_line(*report.next_command)}\n" if report.next_command else ""
 
 
 def _commands(commands: Iterable[Command | str], indent: int) -> str:

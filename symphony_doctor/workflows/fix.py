@@ -50,7 +50,7 @@ from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_of
 from symphony_doctor.workflows.fix_agreement import Agreement
-from symphony_doctor.workflows.fix_planner import Planner, WholePlan, declining, permits_of
+from symphony_doctor.workflows.fix_planner import Planner, WholePlan, declining, permits_of, with_permits
 from symphony_doctor.workflows.fix_restarts import applied, restart_nodes, restarts_for, with_new_files
 from symphony_doctor.workflows.join import join_for_fix
 
@@ -137,6 +137,7 @@ class Repair:
         self._agreement = Agreement(frame.dialogue, frame.options.confirmed)
         self._tried: set[tuple[str, str]] = set()
         self._attempted: set[str] = set()
+        self._used: set[Permit] = set()
         self._known: set[str] = set()
         self._shown: set[str] = set()
         self._former_servers: dict[str, str] = {}
@@ -156,7 +157,9 @@ class Repair:
             command = ("symphony-doctor", "restart", *pending, *flags, *frame.request.options)
         differences = tuple(dict.fromkeys(text for each in self.outcomes for text in each.differences))
         report = replace(report, differences=differences, pending_restart=command)
-        return for_people(report, frame.cluster, frame.request, frame.options, self._attempted)
+        return for_people(
+            report, frame.cluster, frame.request, with_permits(frame.options, self._used), self._attempted
+        )
 
     async def in_rounds(self, report: Report, chosen: Sequence[Check]) -> Report:
         """Repair and restart, and return the last report of the ``chosen`` checks.
@@ -192,16 +195,18 @@ class Repair:
             return False
         self.restarts |= Permit.RESTART in whole.permits or any(each.command for each in whole.restarts)
         self._attempted |= whole.repaired
+        self._used |= whole.permits
         async with AsyncExitStack() as stack:
             if self.restarts and (request := _keeping_names(frame.request, frame.cluster, whole)) != frame.request:
                 stack.callback(setattr, frame, "request", frame.request)
                 frame.request = request
             if whole.key is not None:
                 self._permits -= {Permit.SYSTEM_KEY}
+                self.has_changed |= whole.key.is_extra
+                self._has_restarted = True
                 await stack.enter_async_context(
                     adding_key(await stack.enter_async_context(frame.change("")), whole.key)
                 )
-                self.has_changed = self._has_restarted = True
                 if whole.key.is_extra:
                     return True
             fresh = await self._apply(whole, planner.access(whole.permits | permits_of(frame.options)))
@@ -285,7 +290,7 @@ class Repair:
                 await stack.enter_async_context(shell.mounted())
             # a join takes its consent from the options
             stack.callback(setattr, frame, "options", frame.options)
-            frame.options = replace(frame.options, **{each.name.lower(): True for each in whole.permits})
+            frame.options = with_permits(frame.options, whole.permits)
             outcomes = await executor_of(change, access, self._actions).carry_out(plan)
         self.outcomes += outcomes
         self.has_changed |= any(each.verdict not in _UNTOUCHED for each in outcomes)

@@ -67,6 +67,11 @@ def permits_of(options: RepairOptions) -> frozenset[Permit]:
     return frozenset(each for each in Permit if getattr(options, each.name.lower()))
 
 
+def with_permits(options: RepairOptions, permits: Iterable[Permit]) -> RepairOptions:
+    """Return options that permit more."""
+    return replace(options, **{each.name.lower(): True for each in permits})
+
+
 class Planner:
     """Plans on one snapshot. ``services`` are the known commands that control the nodes, by directory."""
 

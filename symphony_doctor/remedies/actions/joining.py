@@ -33,6 +33,8 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
             changes=(
                 f"all nodes get the identity and the data of {primary}; their old files are kept",
                 "the join takes about a minute, and the nodes stop for some seconds of it",
+                "without credentials, the system account gets a lasting signing key, with one more restart",
+                "other accounts without credentials get a temporary signing key",
             ),
             risk=Risk.DISRUPTIVE,
         ),

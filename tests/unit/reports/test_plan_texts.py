@@ -11,7 +11,7 @@ from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subje
 from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import on_each
-from symphony_doctor.reports.plan import afterwards_text, left_text, outcome_text
+from symphony_doctor.reports.plan import afterwards_text, left_text, next_text, outcome_text
 from symphony_doctor.testing import healthy
 
 
@@ -38,3 +38,14 @@ def test_remedies_are_not_repeated_before_the_report() -> None:
         "To do by hand:", "  JS009 Stream T is full", "      Decide whether to raise the limit",
     ]  # fmt: skip
     assert left_text(replace(report, findings=found[:1]), is_shown=True) == ""
+
+
+def test_a_repair_that_changed_nothing_ends_with_one_next_command() -> None:
+    report, remedy = diagnose((), healthy()), Remedy("Raise it", ())
+    assert next_text(report, "run") == ""
+    assert next_text(replace(report, next_command=("run", "--ssh")), "run") == "To see the rest:\n  run --ssh\n"
+    finding = Finding("Stream S is full", "", Subject("stream", "S"), (), (), (remedy,))
+    found = ReportedFinding("JS009-1", "JS009", "x", Severity.WARNING, finding, None, "")
+    assert next_text(replace(report, findings=(found,)), "run").endswith("Raise it\nTo see the steps:\n  run\n")
+    offered = found.with_remedies((replace(remedy, fix_arguments=("fix", "--restart")),))
+    assert next_text(replace(report, findings=(offered,)), "run") == "To repair JS009:\n  fix --restart\n"
