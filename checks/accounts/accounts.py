@@ -368,12 +368,8 @@ def _foreign_accounts(
 ) -> dict[str, list[str]]:
     """Return keys of other operators that signed several accounts, all of them without data here."""
     # a node whose operator is unknown may trust the key
-    judged = {
-        key
-        for node in cluster.nodes
-        if isinstance(node.operator, Seen) and isinstance(node.accounts, Seen)
-        for key in node.accounts.value
-    }
+    known = [node for node in cluster.nodes if isinstance(node.operator, Seen)]
+    judged = {each.key for node in known for each in items_of(node.account_claims)}
     operators = {node.operator.value for node in cluster.nodes if isinstance(node.operator, Seen)}
     foreign = {
         issuer: sorted(accounts)
