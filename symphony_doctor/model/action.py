@@ -16,6 +16,9 @@ from symphony_doctor.model.steps import AnyStep
 PROCEDURE: Final = "nodes.procedure"
 """The action that applies the steps of a remedy which names no action."""
 
+PROVISIONAL: Final = ("provisional", "true")
+"""The parameter of a step that was planned without the state of its stream. Such a step is never applied."""
+
 
 class RepairRefused(Exception):  # noqa: N818 - named by what it is
     """A precondition of the step does not hold. Nothing was changed."""
@@ -66,7 +69,7 @@ class Step(Struct, frozen=True):
     @property
     def is_provisional(self) -> bool:
         """Tell whether the step was planned without the state of its stream, and must be planned again with it."""
-        return "provisional" in dict(self.parameters)
+        return PROVISIONAL in self.parameters
 
     def __getitem__(self, name: str) -> str:
         """Return a parameter by its name. Raises ``KeyError`` if it is missing."""

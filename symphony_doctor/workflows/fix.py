@@ -249,7 +249,8 @@ class Repair:
         whole = plan(report, self._permits)
         repaired = whole.repaired
         left = tuple(each for each in report.roots if each.id not in repaired)
-        for alike in () if self.has_changed else by_key((each.code, each) for each in left).values():
+        can_permit_more = not self.has_changed and self._permits != frozenset(Permit)
+        for alike in by_key((each.code, each) for each in left).values() if can_permit_more else ():
             restarting = [each for each in alike if each.id not in causes]
             widest = plan(replace(report, findings=tuple(alike)), frozenset(Permit), restarting=restarting)
             lacking, possible = widest.permits - self._permits, widest.repaired

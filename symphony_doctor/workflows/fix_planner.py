@@ -93,10 +93,6 @@ class Planner:
         known -= {*options.lost}
         self._shells = {name: each for name, each in shells_of(request, options, cluster).items() if name in known}
 
-    @cached_property
-    def _lacks_system(self) -> bool:
-        return lacks_system_account(self.cluster, self._access)
-
     def access(self, permits: Collection[Permit]) -> RepairAccess:
         """Return the means that steps have now, with some permits."""
         names = self._shells if Permit.RESTART in permits else {}
@@ -133,7 +129,8 @@ class Planner:
 
     @cached_property
     def _can_get_system(self) -> bool:
-        return self._lacks_system and self._access.uses_seeds and has_system_key(self.cluster, or_operator=True)
+        is_lacking = lacks_system_account(self.cluster, self._access)
+        return is_lacking and self._access.uses_seeds and has_system_key(self.cluster, or_operator=True)
 
     def _key(self, whole: WholePlan, permits: Collection[Permit]) -> KeyPlan | Refusal:
         """Plan the key for the first node that starts anyway."""

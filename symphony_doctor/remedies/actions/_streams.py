@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.jetstream.connection import RESPONSE
 from symphony_doctor.jetstream.responses import StreamInfo
-from symphony_doctor.model.action import Access, ActionIO, Refusal, RepairRefused, Step
+from symphony_doctor.model.action import PROVISIONAL, Access, ActionIO, Refusal, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
@@ -20,9 +20,6 @@ from symphony_doctor.remedies.actions._words import (
     missing_parameters,
     running_nodes,
 )
-
-PROVISIONAL = ("provisional", "true")
-"""The parameter of a step that was planned without the state of its stream. Such a step is never applied."""
 
 
 def find_stream(parameters: Mapping[str, str], cluster: Cluster, *more: str) -> Stream | Refusal:
