@@ -115,7 +115,7 @@ def restore_in_file(node: Node, keys: str, former: str, change: SettingChange | 
 
 
 def raise_limit(cluster: Cluster, name: str, limit: str, used: int, how: str) -> Remedy:
-    """Raise max_mem or max_file of a node: to that of another node if it is enough, else by hand, as ``how`` says."""
+    """Raise max_mem or max_file to another node's value. If none is high enough, ``how`` describes the edit."""
     sizes = {
         node.name: (block.max_file if limit == "max_file" else block.max_memory) or 0
         for node in cluster.nodes

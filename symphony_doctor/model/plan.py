@@ -11,7 +11,7 @@ from symphony_doctor.model.action import Step
 
 
 class Permit(StrEnum):
-    """What ``--yes`` alone does not permit, with the option that does."""
+    """A permission that ``--yes`` does not include. The value is the option that grants it."""
 
     RESTART = "--restart"
     ALLOW_PAUSE = "--allow-pause"

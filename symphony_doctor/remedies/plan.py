@@ -119,7 +119,7 @@ def proposals(found: ReportedFinding) -> list[Remedy]:
     actions = [each for each in remedies if each.action or each.refused_action]
     procedures = [each for each in remedies[:1] if each not in actions and is_procedure(each)]
     every = [*procedures, *actions[:1], *(each for each in actions[1:] if each.risk is Risk.SAFE)]
-    # a decision of the operator is no substitute for another repair, nor for a restart
+    # never fall back from a repair or a restart to a remedy that the operator must choose
     restarts = remedies[:1] != every[:1] and any(step.operation for step in remedies[0].procedure)
     return [each for at, each in enumerate(every) if not (each.is_choice and (at or restarts))]
 

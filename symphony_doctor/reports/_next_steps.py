@@ -1,4 +1,4 @@
-"""What a report tells the operator to do next: at its end, and before the first way by hand."""
+"""The next steps in a report: at its end, and before the first manual remedy."""
 
 from __future__ import annotations
 

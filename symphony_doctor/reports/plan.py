@@ -47,11 +47,11 @@ def plan_text(plan: Plan, *, render: Render, restarts: bool = False, before: str
     return text
 
 
-def access_text(sentences: Iterable[str], undecided: Iterable[ReportedFinding]) -> str:
+def access_text(sentences: Iterable[str], deferred: Iterable[ReportedFinding]) -> str:
     """Return how the plan gets the system account, and the findings whose steps depend on it."""
     lines = ["", "Get access to the system account:"]
     lines += (line for each in sentences for line in wrap(one_line(each), _WIDTH, "    ", "      "))
-    problems = [f"    {each.code} {one_line(each.finding.title)}" for each in undecided]
+    problems = [f"    {each.code} {one_line(each.finding.title)}" for each in deferred]
     if problems:
         lines += ["", "Then plan and apply the repair of:", *problems]
         lines.append("    It can restart the nodes named, and give the account a temporary key.")

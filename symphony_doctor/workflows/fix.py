@@ -271,7 +271,7 @@ class Repair:
             whole.plan,
             render=_printer(frame.cluster, frame.request),
             restarts=restarts,
-            before=access_text(whole.key.lines, whole.undecided) if whole.key else "",
+            before=access_text(whole.key.lines, whole.deferred) if whole.key else "",
             after=restarts_text(whole.restarts) if restarts else "",
         )
         if whole.has_work or (shown not in self._shown and (whole.plan.declined or not self.has_changed)):

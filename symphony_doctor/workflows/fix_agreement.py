@@ -14,12 +14,12 @@ from symphony_doctor.workflows.fix_planner import WholePlan
 
 
 class Agreement:
-    """What a person has agreed to. ``names`` confirm destructive steps without a question."""
+    """The confirmed parts of a repair. ``names`` confirm destructive steps without a question."""
 
     def __init__(self, dialogue: Dialogue, names: Collection[str]) -> None:
         self._dialogue, self._names = dialogue, names
         self._agreed: set[tuple[object, ...]] = set()
-        self._undecided: set[str] = set()
+        self._deferred: set[str] = set()
         self._losses: dict[tuple[str, str, tuple[str, ...]], bool] = {}
 
     def confirm(self, whole: WholePlan) -> WholePlan:
@@ -27,10 +27,10 @@ class Agreement:
         parts = set(self._parts(whole))
         is_agreed = parts <= self._agreed or self._dialogue.agrees()
         if is_agreed:
-            self._agreed |= parts | {("restart", name) for each in whole.undecided for name in each.finding.nodes}
-            self._undecided |= {each.id for each in whole.undecided}
+            self._agreed |= parts | {("restart", name) for each in whole.deferred for name in each.finding.nodes}
+            self._deferred |= {each.id for each in whole.deferred}
         else:
-            whole = replace(whole, restarts=(), undecided=())
+            whole = replace(whole, restarts=(), deferred=())
         steps = tuple(
             each
             for each in whole.plan.steps
@@ -46,7 +46,7 @@ class Agreement:
             yield "key", whole.key.node
         for each in (it for it in whole.plan.steps if it.step.risk is not Risk.DESTRUCTIVE):
             yield from (("restart", name) for name in each.step.stops)
-            if each.finding not in self._undecided:
+            if each.finding not in self._deferred:
                 yield each.finding, each.step.title, each.step.risk
         for restart in (each for each in whole.restarts if each.command):
             yield from (("restart", restart.node), *((restart.node, cost) for cost in restart.costs))

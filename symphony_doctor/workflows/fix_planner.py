@@ -35,14 +35,14 @@ _ACCESS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 class WholePlan(Struct, frozen=True):
     """Steps with their restarts and their access. ``permits`` are those that the plan uses.
 
-    The ``waiting`` steps and the ``undecided`` findings are planned again once the system account has its ``key``.
+    The ``waiting`` steps and the ``deferred`` findings are planned again once the system account has its ``key``.
     """
 
     plan: Plan
     restarts: tuple[PlannedRestart, ...] = ()
     key: KeyPlan | None = None
     waiting: frozenset[str] = frozenset()
-    undecided: tuple[ReportedFinding, ...] = ()
+    deferred: tuple[ReportedFinding, ...] = ()
     permits: frozenset[Permit] = frozenset()
 
     @property
@@ -53,13 +53,13 @@ class WholePlan(Struct, frozen=True):
     @property
     def needs_key(self) -> bool:
         """Tell whether a part of the plan needs a system account that is not there yet."""
-        return bool(self.waiting or self.undecided or any(Permit.SYSTEM_KEY in it.permits for it in self.restarts))
+        return bool(self.waiting or self.deferred or any(Permit.SYSTEM_KEY in it.permits for it in self.restarts))
 
     @property
     def repaired(self) -> frozenset[str]:
         """Return the IDs of the findings that the plan deals with."""
         restarted = (name for each in self.restarts if each.is_possible for name in each.findings)
-        return frozenset((*(each.finding for each in self.plan.steps), *(it.id for it in self.undecided), *restarted))
+        return frozenset((*(each.finding for each in self.plan.steps), *(it.id for it in self.deferred), *restarted))
 
 
 def permits_of(options: RepairOptions) -> frozenset[Permit]:
@@ -137,7 +137,7 @@ class Planner:
         stopped = (name for each in whole.plan.steps if each.id not in whole.waiting for name in each.step.stops)
         restarted = (each.node for each in whole.restarts if each.is_possible and not each.is_later)
         # the restart of such a node can be the very step that the system account must judge first
-        faulty = {name for each in whole.undecided for name in each.finding.nodes}
+        faulty = {name for each in whole.deferred for name in each.finding.nodes}
         shells = {name: each for name, each in self._shells.items() if name not in faulty} or self._shells
         lost = self._options.lost if Permit.ALLOW_PAUSE in permits else None
         return plan_key(self.cluster, self._access, shells, [it for it in (*stopped, *restarted) if it in shells], lost)
@@ -154,10 +154,10 @@ class Planner:
         access, gets_key = self.access(permits), Permit.SYSTEM_KEY in permits
         if gets_key:
             access = replace(access, given={**access.given, self._system: Credentials()})
-        undecided = tuple(
+        deferred = tuple(
             each for each in report.roots if gets_key and (first := first_remedy(each)) and first.needs_system_account
         )
-        skipped = {each.id for each in undecided}
+        skipped = {each.id for each in deferred}
         report = replace(report, findings=tuple(it for it in report.findings if skipped.isdisjoint((it.id, it.cause))))
         plan = make_plan(name, report, self.cluster, self._actions.values(), access, extra=self._options.parameters)
         plan = replace(plan, steps=tuple(it for it in plan.steps if (it.finding, it.step.action) not in tried))
@@ -170,15 +170,15 @@ class Planner:
             tuple(self._restarts(plan.steps, waiting, roots, permits, tried)) if Permit.RESTART in permits else ()
         )
         used = {permit for each in restarts if each.is_possible for permit in each.permits}
-        used |= {Permit.TEMPORARY_KEYS} if keyless or any(it.finding.subject.account for it in undecided) else set()
-        used |= {Permit.RESTART} if undecided or any(each.step.stops for each in plan.steps) else set()
+        used |= {Permit.TEMPORARY_KEYS} if keyless or any(it.finding.subject.account for it in deferred) else set()
+        used |= {Permit.RESTART} if deferred or any(each.step.stops for each in plan.steps) else set()
         # a join logs in to all accounts
         used |= _ACCESS if any(each.step.action == "cluster.join" for each in plan.steps) else set()
         restarted = {found for each in restarts if each.is_possible for found in each.findings}
         plan = replace(
             plan, declined=tuple(each for each in plan.declined if each.finding not in restarted or self._options.lost)
         )
-        return WholePlan(plan, restarts, None, waiting, undecided, permits & used)
+        return WholePlan(plan, restarts, None, waiting, deferred, permits & used)
 
     def _restarts(
         self,

@@ -55,10 +55,10 @@ def test_a_later_plan_is_confirmed_again_only_if_it_has_something_new(later, que
     assert (agreement.confirm(first), agreement.confirm(later), person.questions) == (first, later, questions)
 
 
-def test_the_repair_of_an_undecided_finding_is_covered_unless_it_loses_data():
+def test_the_repair_of_a_deferred_finding_is_covered_unless_it_loses_data():
     agreement = Agreement(person := Person(), ())
     found = SimpleNamespace(id="finding", finding=SimpleNamespace(nodes=("node2",)))
-    assert agreement.confirm(WholePlan(Plan("p", (), ()), key=KEY, undecided=(found,))).key == KEY
+    assert agreement.confirm(WholePlan(Plan("p", (), ()), key=KEY, deferred=(found,))).key == KEY
     assert agreement.confirm(plan(restarts=(RESTART,))).has_work
     assert not agreement.confirm(plan(risk=Risk.DESTRUCTIVE)).has_work
     assert person.questions == 1
