@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
@@ -12,6 +12,7 @@ from symphony_doctor.backup.memory_streams import replay
 from symphony_doctor.backup.restore_consumers import restore_consumers
 from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, backup_id
 from symphony_doctor.backup.restore_room import consumer_replicas
+from symphony_doctor.backup.shortfall import require_messages
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import for_restore, reopened
@@ -38,7 +39,6 @@ _SETTLED: Final = 3.0
 
 _POLL: Final = 0.05
 _PAUSE: Final = 0.25
-_EXPIRING: Final = ("max_age", "allow_msg_ttl", "allow_msg_schedules")
 
 
 class Loaded(Struct, frozen=True):
@@ -69,14 +69,13 @@ class Loader(Struct, frozen=True):
         closed = for_restore(config, backup_id(self.backup.manifest))
         first = self._first_replicas(saved, replicas)
         try:
-            state = (await self._upload_when_free(saved, {**closed, "num_replicas": first}, make_way)).state
+            info = await self._upload_when_free(saved, {**closed, "num_replicas": first}, make_way)
         except RequestFailed as error:
             if first == replicas or error.code not in _LIMITS_OF_TIER:
                 raise
             first = replicas
-            state = (await self._upload_when_free(saved, closed, make_way)).state
-        if difference := next(_differences(saved, state), ""):
-            raise RequestFailed(difference)
+            info = await self._upload_when_free(saved, closed, make_way)
+        state, gone = info.state, await require_messages(saved, self.backup, info)
         if first < consumer_replicas(saved):
             await scale(self.client, saved.name, first := replicas)
         info = await self._settled(saved.name, first)
@@ -95,7 +94,7 @@ class Loader(Struct, frozen=True):
         stored = {**info.config, "num_replicas": replicas}
         messages, start = counts.messages, counts.first_seq
         expected = StreamCopy(saved.name, stored, "", messages, start, counts.last_seq, "", (), {}, tuple(consumers))
-        return Loaded(saved, config, expected, state.messages, last, info.ts or info.created, tuple(notes))
+        return Loaded(saved, config, expected, state.messages, last, info.ts or info.created, (*gone, *notes))
 
     def _first_replicas(self, saved: SavedStream, replicas: int) -> int:
         """Return the replicas with which an archive is uploaded.
@@ -150,18 +149,3 @@ class Loader(Struct, frozen=True):
             if info is not None and (not replicas or info.is_settled(replicas) or attempt.waited > _SETTLED):
                 return info
         raise RequestFailed("the server has removed the stream after its restore")
-
-
-def _differences(saved: SavedStream, state: State) -> Iterator[str]:
-    """Compare the result of a restore with the manifest."""
-    if saved.method == "definition":
-        return
-    messages, last = state.messages, state.last_seq
-    can_shrink = not saved.fingerprint or any(saved.config.get(key) for key in _EXPIRING)
-    # the archive of a queue can have acknowledgements that its counts do not reflect yet
-    can_shrink = can_shrink or saved.config.get("retention", "limits") != "limits"
-    if last < saved.last_seq or (last == saved.last_seq and messages != saved.messages and not can_shrink):
-        yield (
-            f"the archive has {messages:,} messages up to sequence {last:,}; "
-            f"the manifest lists {saved.messages:,} up to {saved.last_seq:,}"
-        )
