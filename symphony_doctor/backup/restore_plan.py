@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, Final
@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore_history import History
-from symphony_doctor.backup.restore_origins import Key, OriginIndex
+from symphony_doctor.backup.restore_origins import Key
 from symphony_doctor.backup.restore_room import fit_streams
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
@@ -215,20 +215,15 @@ def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
     is_in_use = _is_in_use(situation)
     accounts = [_account_step(situation, selection, key, is_in_use=is_in_use) for key in keys]
     future = with_pushed(cluster, accounts)
-    index = OriginIndex({each.key: each.config for each in manifest.streams})
     # Symphony's own state gets its room first
     chosen.sort(key=lambda each: (each.name not in SYSTEM_BUCKETS or bool(each.config.get("mirror")), each.key))
     steps = {each.key: _stream_step(situation, selection, each) for each in chosen}
     steps = _confirmed(steps, names, selection.confirmed, situation.history)
-    for key in {*_stale_mirrors(situation, index, steps)} & steps.keys():
-        reason = "It has messages that its restored origin lacks, and would skip new ones"
-        steps[key] = replace(steps[key], action=Action.UNCONFIRMED, reason=reason)
-    steps = _confirmed(steps, names, selection.confirmed, situation.history)
     steps = _possible(situation, accounts, future, steps, version)
-    followers = tuple(_followers(situation, index, steps))
-    plan = RestorePlan(backup_id(manifest), names, tuple(accounts), tuple(steps.values()), (), (), version)
-    notes = _notes(situation, index, plan, followers)
-    return replace(plan, followers=followers if max(versions, default=()) >= NEW_ARCHIVES else (), notes=tuple(notes))
+    notes = (
+        [] if manifest.is_whole else ["The backup is incomplete. `symphony-doctor backup inspect` lists what it lacks."]
+    )
+    return RestorePlan(backup_id(manifest), names, tuple(accounts), tuple(steps.values()), (), tuple(notes), version)
 
 
 def _seconds_between(earlier: str, later: str) -> float | None:
@@ -350,35 +345,6 @@ def _confirmed(
     return found
 
 
-def _stale_mirrors(situation: Situation, index: OriginIndex, steps: Mapping[Key, StreamStep]) -> Iterator[Key]:
-    """Yield the mirrors that stay, and whose sequences will not be those of their restored origin."""
-    for key, mirror in situation.streams.items():
-        if not mirror.is_mirror or not mirror.last or (key in steps and steps[key].action is not Action.KEEP):
-            continue
-        for origin in _restored_origins(index, steps, mirror):
-            other = origin.existing
-            is_other = (
-                other is not None
-                and other.last
-                and not restoring(other.config)
-                and not is_original(origin.saved, other)
-            )
-            if mirror.last > origin.saved.last_seq or is_other:
-                yield key
-
-
-def _restored_origins(index: OriginIndex, steps: Mapping[Key, StreamStep], stream: StreamRecord) -> list[StreamStep]:
-    keys = index.origins(stream.account, stream.config)
-    return [steps[key] for key in keys if key in steps and steps[key].action.changes]
-
-
-def _followers(situation: Situation, index: OriginIndex, steps: Mapping[Key, StreamStep]) -> Iterator[Follower]:
-    for key, stream in situation.streams.items():
-        stays = key not in steps or not steps[key].action.changes
-        if stays and stream.last and not stream.is_mirror and (origins := _restored_origins(index, steps, stream)):
-            yield Follower(stream, tuple(origins))
-
-
 def _possible(
     situation: Situation,
     accounts: Sequence[AccountStep],
@@ -410,30 +376,3 @@ def _possible(
         action = found[key].action if fit.replicas else Action.REFUSE
         found[key] = replace(found[key], action=action, replicas=fit.replicas, reason=fit.reason)
     return found
-
-
-def _notes(situation: Situation, index: OriginIndex, plan: RestorePlan, followers: Sequence[Follower]) -> Iterator[str]:
-    steps = {each.saved.key: each for each in plan.streams}
-    if not situation.manifest.is_whole:
-        yield "The backup is incomplete. `symphony-doctor backup inspect` lists what it lacks."
-    for key in dict.fromkeys(_stale_mirrors(situation, index, steps)):
-        yield (
-            f"Mirror {plan.label(key)} has messages that its restored origin lacks, and will skip new ones. "
-            "Copy what you need, then restore the mirror too."
-        )
-    for follower in followers:
-        label, origins = plan.label(follower.stream.key), ", ".join(each.saved.name for each in follower.origins)
-        if plan.version >= NEW_ARCHIVES:
-            yield f"Stream {label} gets opt_start_seq for {origins}, so that it does not copy messages twice."
-        else:
-            yield f"Stream {label} skips new messages of {origins} up to the sequence that it has copied already."
-    for step in plan.streams:
-        saved = step.saved
-        if step.action.changes and saved.method != "definition" and saved.config.get("mirror"):
-            origins_ = [steps[key] for key in index.origins(saved.account, saved.config) if key in steps]
-            if any(each.action.changes and each.saved.last_seq < saved.last_seq for each in origins_):
-                yield f"Mirror {plan.label(saved.key)} was saved ahead of its origin, and can skip new messages."
-        if step.action.changes and step.existing is not None:
-            own = {each.name for each in saved.consumers}
-            if lost := [each.name for each in step.existing.consumers if each.is_durable and each.name not in own]:
-                yield f"Stream {plan.label(saved.key)} loses consumers that are not in the backup: {', '.join(lost)}."

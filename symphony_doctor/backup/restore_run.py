@@ -4,27 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import count
 from typing import Final
 
 from msgspec import Struct, field
 
 from symphony_doctor.backup import restore_history
+from symphony_doctor.backup.restore_following import Following
 from symphony_doctor.backup.restore_history import Recorder
-from symphony_doctor.backup.restore_origins import Key, OriginIndex, in_waves
+from symphony_doctor.backup.restore_origins import Key, in_waves
 from symphony_doctor.backup.restore_plan import (
-    NEW_ARCHIVES,
     AccountStep,
-    Action,
-    Follower,
     RestorePlan,
     StreamStep,
-    is_original,
 )
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, reopen, save_replaced
-from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.temporary_keys import AccountClients
@@ -34,7 +29,7 @@ from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_replacing
 from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
+from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, Servers
 from symphony_doctor.jetstream.resolvers import push, read_copies
 from symphony_doctor.model.action import Access
@@ -72,7 +67,7 @@ class Result(Struct):
     notes: list[str] = []
 
 
-class Restore(Struct):
+class Restore(Struct, dict=True):
     """One execution of a plan. ``cluster`` has the accounts of the plan."""
 
     backup: Backup
@@ -85,42 +80,38 @@ class Restore(Struct):
     begun: set[Key]
     """the streams whose upload this or an earlier call has begun"""
     result: Result = field(default_factory=Result)
-    _sourced: frozenset[Key] = frozenset()
-    _last: dict[Key, int] = {}
     _copies: Iterator[int] = field(default_factory=lambda: count(1))
     _streams: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_STREAMS_AT_ONCE))
     _large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_LARGE_AT_ONCE))
-    _index: OriginIndex = field(default_factory=lambda: OriginIndex({}))
 
     async def carry_out(self) -> Result:
         """Restore all that the plan allows. A failure costs only the account or the stream that it concerns."""
         plan = self.plan
-        self._index = OriginIndex({each.key: each.config for each in self.backup.manifest.streams})
-        with_sources = [each for each in self.backup.manifest.streams if each.config.get("sources")]
-        self._sourced = frozenset(
-            [key for each in with_sources for key in self._index.origins(each.account, each.config)]
-            + [origin.saved.key for each in plan.followers for origin in each.origins]
-        )
         title = f"Restore the backup {self.backup.folder.name}"
         self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
         await for_each(self._push, [each for each in plan.accounts if each.action.changes], _ACCOUNTS_AT_ONCE)
-        held_back: set[Key] = set()
-        for follower in plan.followers:
-            held_back |= await self._prepare(follower)
-        by_account: dict[str, list[StreamStep]] = {}
-        for step in plan.streams:
-            is_closed = step.existing is not None and is_replacing(step.existing.config)
-            if (step.action.changes or is_closed) and step.saved.key not in held_back:
-                by_account.setdefault(step.saved.account, []).append(step)
-
-        def exporters(account: str) -> Iterator[str]:
-            return (key[0] for each in by_account[account] for key in self._index.origins(account, each.saved.config))
-
-        for wave in in_waves(by_account, exporters):
-            await for_each(self._account, [by_account[each] for each in wave], _ACCOUNTS_AT_ONCE)
+        held_back = await self._following.prepare()
+        await self._restore([each for each in plan.streams if each.saved.key not in held_back])
         phase = journals.FAILED if self.result.failed else journals.DONE
         self.recorder.write(restore_history.RESTORE, title, phase=phase)
         return self.result
+
+    async def _restore(self, steps: Iterable[StreamStep]) -> None:
+        by_account: dict[str, list[StreamStep]] = {}
+        for step in steps:
+            is_closed = step.existing is not None and is_replacing(step.existing.config)
+            if step.action.changes or is_closed:
+                by_account.setdefault(step.saved.account, []).append(step)
+
+        def exporters(account: str) -> Iterator[str]:
+            return (key[0] for each in by_account[account] for key in self._following.origins(each.saved))
+
+        for wave in in_waves(by_account, exporters):
+            await for_each(self._account, [by_account[each] for each in wave], _ACCOUNTS_AT_ONCE)
+
+    @cached_property
+    def _following(self) -> Following:
+        return Following(self.backup.manifest, self.plan, self.clients, self._fail)
 
     @property
     def _servers(self) -> int:
@@ -149,27 +140,6 @@ class Restore(Struct):
             self.recorder.write(restore_history.ACCOUNT, f"Push the JWT of account {name}", account=step.key)
             self.result.accounts.append(step.key)
 
-    async def _prepare(self, follower: Follower) -> set[Key]:
-        """Give an existing stream start sequences for its restored sources. Return these sources on failure."""
-        stream, steps = follower.stream, {each.saved.key: each for each in follower.origins}
-        try:
-            async with self.clients.client(Access(stream.account, SUBJECTS)) as client:
-                config = (await client.stream(stream.name)).config
-                sources = config.get("sources") or ()
-                starts = {}
-                for at, copied in enumerate(await last_copied(client, stream.name, sources)):
-                    for key in steps.keys() & self._index.find(stream.account, sources[at]):
-                        saved, existing = steps[key].saved, steps[key].existing
-                        # the sequences of a stream that was created again say nothing about the saved one
-                        is_other = existing is not None and existing.last and not is_original(saved, existing)
-                        starts[at] = 1 + (min(copied, saved.last_seq) if copied and not is_other else saved.last_seq)
-                await client.update_stream(with_starts(config, starts))
-        except FAILURES as error:
-            for key in steps:
-                self._fail(self.plan.label(key), f"{self.plan.label(stream.key)} would copy it twice: {error}")
-            return set(steps)
-        return set()
-
     async def _account(self, steps: Sequence[StreamStep]) -> None:
         account = steps[0].saved.account
         wanted = {each.saved.key: each for each in steps if each.action.changes}
@@ -178,7 +148,7 @@ class Restore(Struct):
                 for step in steps:
                     if not step.action.changes:
                         await reopen(client, step.saved.name)
-                for wave in in_waves(wanted, lambda key: self._index.origins(account, wanted[key].saved.config)):
+                for wave in in_waves(wanted, lambda key: self._following.origins(wanted[key].saved)):
                     for batch in _batches(wanted[key] for key in wave):
                         await self._batch(client, batch)
         except FAILURES as error:
@@ -261,7 +231,7 @@ class Restore(Struct):
             return copy.last_seq
 
         advance = partial(self.progress.advance, step.saved.key, size=upload_size(step.saved))
-        loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance, self._sourced)
+        loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance, self._following.sourced)
         try:
             async with self._large if step.saved.bytes > _LARGE else self._streams:
                 # the server checks the limits before the name, and would count the existing stream too
@@ -283,8 +253,7 @@ class Restore(Struct):
         saved, label = loaded.saved, self.plan.label(loaded.saved.key)
         notes = list(loaded.notes)
         try:
-            starts = await self._starts(client, loaded)
-            config = with_starts(loaded.config, starts)
+            config = await self._following.opening(client, loaded)
             opened = await client.update_stream(config)
         except FAILURES as error:
             self._fail(label, f"it is restored, but accepts no messages: {error}")
@@ -292,32 +261,10 @@ class Restore(Struct):
         if changed := settings_changed(config, opened.config):
             notes.append(f"the server has changed its settings {', '.join(changed)}")
         self.result.failed.pop(label, None)
-        self.result.restored[saved.key], self._last[saved.key] = loaded.messages, loaded.last
+        self.result.restored[saved.key] = loaded.messages
         self.progress.end(saved.key, upload_size(saved))
-        if starts:
-            kept = [loaded.config["sources"][at]["name"] for at in starts]
-            with suppress(RequestFailed):
-                kept = await release_starts(client, loaded.config, starts)
-            notes += [f"source {each} has opt_start_seq, so that no message is copied twice" for each in kept]
+        notes += await self._following.opened(client, loaded)
         self.result.notes += [f"Stream {label}: {each}." for each in notes]
-
-    async def _starts(self, client: JetStream, loaded: Loaded) -> dict[int, int]:
-        """Return the start sequences that the sources of a restored stream need, by their position."""
-        saved, sources = loaded.saved, loaded.config.get("sources") or ()
-        if not sources or self.plan.version < NEW_ARCHIVES:
-            return {}
-        # an origin that stays in place of the saved one has other messages at these sequences
-        others = {
-            each.saved.key
-            for each in self.plan.streams
-            if each.action is Action.UNCONFIRMED and each.existing and not is_original(each.saved, each.existing)
-        }
-        starts = {}
-        for at, copied in enumerate(await last_copied(client, saved.name, sources)):
-            origins = self._index.find(saved.account, sources[at])
-            if copied and not sources[at].get("consumer") and not (origins and others.issuperset(origins)):
-                starts[at] = 1 + min(copied, max((self._last.get(key, copied) for key in origins), default=copied))
-        return starts
 
 
 def upload_size(saved: SavedStream) -> int:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.digests import damaged_files
 from symphony_doctor.backup.identity import decrypt_identity
+from symphony_doctor.backup.restore_followers import whole_plan
 from symphony_doctor.backup.restore_history import History, Recorder
 from symphony_doctor.backup.restore_nodes import FileStep, State, plan_files, saved_node, write_files
 from symphony_doctor.backup.restore_plan import (
@@ -21,7 +22,6 @@ from symphony_doctor.backup.restore_plan import (
     Selection,
     Situation,
     backup_id,
-    make_plan,
     require_same_installation,
     select,
     with_pushed,
@@ -146,11 +146,11 @@ async def _situation(backup: Backup, jwts: dict[str, Jwt], frame: Frame) -> Situ
 async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, frame: Frame) -> int:
     dialogue, is_dry, result = frame.dialogue, frame.options.dry_run, None
     situation, recorder = await _situation(backup, jwts, frame), Recorder(frame.journal, backup_id(backup.manifest))
-    plan = make_plan(situation, selection)
+    plan = whole_plan(situation, selection)
     dialogue.show(plan_lines(backup, plan))
     if not is_dry and dialogue.can_ask and (words := _ask_names(plan, dialogue)):
         selection = replace(selection, confirmed=selection.confirmed | words)
-        plan = make_plan(situation, selection)
+        plan = whole_plan(situation, selection)
         dialogue.show(plan_lines(backup, plan))
     dialogue.show(keys_lines(frame, (each.saved.account for each in plan.streams if each.action.changes)))
     frame.is_confirmed &= plan.is_complete and not any(each.action is Action.REPLACE for each in plan.accounts)
@@ -164,7 +164,7 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
         try:
             async with frame.change(nodes=()):
                 situation = await _situation(backup, jwts, frame)
-                plan = _confirmed_part(plan, make_plan(situation, selection), dialogue)
+                plan = _confirmed_part(plan, whole_plan(situation, selection), dialogue)
                 sizes = [upload_size(each.saved) for each in plan.streams if each.action.changes]
                 progress = Progress(len(sizes), sum(sizes), tell=dialogue.warn)
                 future, begun = with_pushed(frame.cluster, plan.accounts), set(situation.history.begun)
