@@ -174,7 +174,9 @@ def _backup_manifest(data: bytes) -> object:
 
 
 def _stream_archive(data: bytes) -> object:
-    return stream_archive.flaw_of(io.BytesIO(data), stream_archive.TAR), [*stream_archive.entries_of(io.BytesIO(data))]
+    return stream_archive.flaw_of(io.BytesIO(data), stream_archive.TAR), [
+        *stream_archive.Archive(io.BytesIO(data)).messages()
+    ]
 
 
 def _of_backup(name: str) -> Callable[[], tuple[bytes, ...]]:

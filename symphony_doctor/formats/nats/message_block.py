@@ -87,6 +87,16 @@ class MessageBlock:
         start = self.offsets[at]
         return self.data[start : start + _LENGTH.unpack_from(self.data, start)[0] % _HAS_HEADERS - CHECKSUM]
 
+    def content(self, at: int) -> tuple[int, int, bytes, bytes]:
+        """Return the time in nanoseconds, the sequence, the headers and the payload of a message."""
+        record = self.record(at)
+        length, sequence, time, subject = _HEAD.unpack_from(record)
+        start = end = _HEAD.size + subject
+        if length >= _HAS_HEADERS:
+            start += _LENGTH.size
+            end = start + _LENGTH.unpack_from(record, end)[0]
+        return time, sequence, record[start:end], record[end:]
+
     def time(self, at: int) -> float:
         """Return the time of a message in Unix seconds."""
         return float(_HEAD.unpack_from(self.data, self.offsets[at])[2] / 1e9)

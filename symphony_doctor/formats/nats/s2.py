@@ -22,7 +22,7 @@ class S2Error(ValueError):
 def decode(data: bytes, limit: int) -> bytes:
     """Decompress one block of at most ``limit`` bytes. Raises ``S2Error``."""
     try:
-        size, at = _uvarint(data)
+        size, at = uvarint(data)
         if size > limit:
             raise S2Error(f"{size} bytes uncompressed; at most {limit} are read")
         found = _block(data, at, size)
@@ -81,7 +81,8 @@ def decode_stream(data: bytes, limit: int) -> bytes:
     return b"".join(parts)
 
 
-def _uvarint(data: bytes) -> tuple[int, int]:
+def uvarint(data: bytes) -> tuple[int, int]:
+    """Return the number at the start of the data, and its length. Raises ``IndexError`` and ``S2Error``."""
     value = shift = at = 0
     while True:
         byte = data[at]

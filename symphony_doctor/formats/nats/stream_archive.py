@@ -6,13 +6,18 @@ nats-server: stream_backup.go and archive/archive.go; for tar, streamSnapshot in
 from __future__ import annotations
 
 import os
+import re
+from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cached_property, lru_cache
 from typing import BinaryIO, Final
 
 from msgspec import Struct
 
-from symphony_doctor.formats.nats.s2 import S2Error, checksum, decode_stream, varint
+from symphony_doctor.formats.nats import block_index
+from symphony_doctor.formats.nats.message_block import CHECKSUM, MessageBlock
+from symphony_doctor.formats.nats.s2 import S2Error, checksum, decode_stream, uvarint, varint
 
 META: Final = "backup.json"
 TAR: Final = "stream.tar.s2"
@@ -31,7 +36,13 @@ _HEADER: Final = 4
 _RECORD: Final = 512
 _TAR_END: Final = 2 * _RECORD
 _TAR_ERROR: Final = b"errors.txt\0"
-_MORE: Final = 0x80
+_TAR_HEAD: Final = re.compile(rb"(?s)(?=msgs/(\d+\.blk|index\.db)\0|).{124}([0-7]{11})")
+_ENTRY_HEAD: Final = re.compile(rb"([\x80-\xff]{0,9}[\x00-\x7f])" * len(END))
+_LARGEST_PART: Final = 256 * 1024 * 1024
+"""Bytes of the largest message, block or index."""
+
+Wanted = Callable[[bytes], object]
+"""Selects messages by their subject."""
 
 
 class Entry(Struct, frozen=True):
@@ -106,38 +117,122 @@ def flaw_of(file: BinaryIO, name: str) -> str:
     return ""
 
 
-class _Reader:
-    """The uncompressed content of an archive, read one chunk at a time."""
+class Archive:
+    """The messages in an archive of either kind, read one block at a time. Everything raises ``S2Error``.
 
-    def __init__(self, file: BinaryIO) -> None:
-        self._chunks = (_decoded(file, at, size) for at, size in _places(file))
-        self._buffer = bytearray()
+    ``first`` is the first sequence of the stream at the start of its snapshot.
+    """
 
-    def take(self, count: int) -> bytes:
-        while len(self._buffer) < count:
-            chunk = next(self._chunks, None)
-            if chunk is None:
+    def __init__(self, file: BinaryIO, first: int = 0) -> None:
+        self._first, self._starts, places = first, [0], list(_places(file))
+        for at, size in places:
+            file.seek(at)
+            kind, body = file.read(2 * _HEADER)[0], file.read(5) + END
+            length = 0 if kind > _PLAIN else max(0, size - 2 * _HEADER) if kind else uvarint(body)[0]
+            self._starts.append(self._starts[-1] + length)
+        self._chunk = lru_cache(2)(lambda number: _decoded(file, *places[number]))
+        self.is_tar = self._read(0, len(MAGIC)) != MAGIC
+        self._marks = [(0, 0)]
+        """sequences and their offsets, from which a search can start"""
+        self._cursor: tuple[int, Iterator[Entry]] = -1, iter(())
+
+    def messages(self, wanted: Wanted = bool, at: int = 0) -> Iterator[Entry]:
+        """Yield the messages that are not deleted, by rising sequence."""
+        return self._records(wanted, at) if self.is_tar else (it for it in self.entries(wanted, at) if it.sequence)
+
+    def message(self, sequence: int) -> Entry:
+        """Return a message that ``messages`` has yielded. This is fastest for rising sequences."""
+        first, at = self._marks[bisect_right(self._marks, (sequence + 1,)) - 1]
+        last, rest = self._cursor
+        self._cursor = sequence, rest if first <= last < sequence else self.messages(at=at)
+        if found := next((each for each in self._cursor[1] if each.sequence == sequence), None):
+            return found
+        raise S2Error(f"message {sequence} is missing")
+
+    def entries(self, wanted: Wanted = bool, at: int = 0) -> Iterator[Entry]:
+        """Yield the entries of a stream.arc.s2, from an offset on."""
+        if self.is_tar:
+            raise S2Error("not an archive of NATS 2.15")
+        at, need, number = at or len(MAGIC), 0, lru_cache(4096)(lambda raw: uvarint(raw)[0])
+        while True:
+            data, start = self._read(at, max(need, min(_CHUNK, self._starts[-1] - at))), 0
+            if not (head := _ENTRY_HEAD.match(data)):
                 raise S2Error("the data is cut off")
-            self._buffer += chunk
-        taken = bytes(self._buffer[:count])
-        del self._buffer[:count]
-        return taken
+            self._mark(number(head[3]), at)
+            while head := _ENTRY_HEAD.match(data, start):
+                name, time, sequence, headers, payload = head.groups()
+                named = head.end() + number(name)
+                body = named + number(headers)
+                end = body + number(payload)
+                if head[0] == END:
+                    return
+                if need := end - start if end > len(data) else 0:
+                    break
+                if wanted(subject := data[head.end() : named]):
+                    yield Entry(subject, uvarint(time)[0] >> 1, uvarint(sequence)[0], data[named:body], data[body:end])
+                start = end
+            at += start
 
-    def number(self) -> int:
-        value = 0
-        for shift in range(0, 70, 7):
-            byte = self.take(1)[0]
-            value |= byte % _MORE << shift
-            if byte < _MORE:
-                return value
-        raise S2Error("a number is too long")
+    def _mark(self, sequence: int, at: int) -> None:
+        if sequence > self._marks[-1][0]:
+            self._marks.append((sequence, at))
+
+    def _read(self, at: int, size: int) -> bytes:
+        """Return a part of the content. Only the chunks that have it are decompressed."""
+        starts, end = self._starts, at + size
+        if end > starts[-1] or size > _LARGEST_PART:
+            raise S2Error("the data is cut off" if end > starts[-1] else f"a part has {size:,} bytes")
+        numbers = range(bisect_right(starts, at) - 1, bisect_right(starts, end - 1))
+        return b"".join(self._chunk(each)[max(0, at - starts[each]) : end - starts[each]] for each in numbers)
+
+    @cached_property
+    def _files(self) -> dict[bytes, tuple[int, int]]:
+        """Offset and size of the blocks and the index in a tar file."""
+        found, at = {}, 0
+        while any(record := self._read(at, _RECORD)):
+            if not (head := _TAR_HEAD.match(record)):
+                raise S2Error("not an archive of NATS")
+            at, size = found[head[1] or b""] = at + _RECORD, int(head[2], 8)
+            at += size + -size % _RECORD
+        return found
+
+    def _blocks(self, start: int = 0) -> Iterator[MessageBlock]:
+        for name, (at, size) in self._files.items():
+            if name.endswith(b".blk") and at >= start:
+                if (block := MessageBlock(self._read(at, size), "", 0, None)).damage:
+                    raise S2Error(f"block {name.decode()} is damaged")
+                self._mark(min(block.sequences[:1], default=0), at)
+                yield block
+
+    def _records(self, wanted: Wanted, start: int) -> Iterator[Entry]:
+        is_deleted = self._is_deleted
+        for block in self._blocks(start):
+            for at, sequence in enumerate(block.sequences):
+                if wanted(subject := block.subject(at)) and sequence >= self._first and not is_deleted(sequence):
+                    yield Entry(subject, *block.content(at))
+
+    @cached_property
+    def _is_deleted(self) -> Callable[[int], bool]:
+        """The test for deleted records. Without an index, it misses those that a limit has removed."""
+        index = block_index.parse(self._read(*self._files.get(b"index.db", (0, 0))))
+        last = index and self._files.get(b"%d.blk" % index.last_block)
+        if index and last and self._read(sum(last) - CHECKSUM, CHECKSUM) == index.last_checksum:
+            return index.is_deleted
+        # The index is saved last. A key that was overwritten meanwhile is deleted there, and its new value is not here
+        newest, tombstones = dict[bytes, int](), dict[int, int]()
+        for block in self._blocks():
+            for page, bit in (divmod(each, 1024) for each in block.deleted):
+                tombstones[page] = tombstones.get(page, 0) | 1 << bit
+            for at, sequence in enumerate(block.sequences):
+                newest.pop(subject := block.subject(at), None)
+                if index and index.is_deleted(sequence):
+                    newest[subject] = sequence
+        kept = set(newest.values())
+        return lambda it: bool(
+            tombstones.get(it // 1024, 0) >> it % 1024 & 1 or (index and it not in kept and index.is_deleted(it))
+        )
 
 
 def entries_of(file: BinaryIO) -> Iterator[Entry]:
     """Yield the entries of a stream.arc.s2. Raises ``S2Error``."""
-    reader = _Reader(file)
-    if reader.take(len(MAGIC)) != MAGIC:
-        raise S2Error("not an archive of NATS 2.15")
-    while any(numbers := [reader.number() for _ in END]):
-        name, time, sequence, headers, data = numbers
-        yield Entry(reader.take(name), time >> 1, sequence, reader.take(headers), reader.take(data))
+    yield from Archive(file).entries()
