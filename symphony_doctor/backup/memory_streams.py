@@ -34,7 +34,7 @@ _STAGING: Final = "_symphony_doctor.replay"
 _FILLER: Final = "_symphony_doctor.filler"
 _FILLERS: Final = 2000
 _ANSWER: Final = 30.0
-_DIRECTIVES: Final = ("nats-expected-", "nats-rollup", "nats-batch-")
+_DIRECTIVES: Final = (b"Nats-Expected-", b"Nats-Rollup:", b"Nats-Batch-")
 """Headers that a server would act on again."""
 
 
@@ -132,9 +132,8 @@ async def replay(client: JetStream, config: Mapping[str, Any], archive: BinaryIO
     return staging
 
 
-def _headers(raw: bytes) -> dict[str, str]:
-    pairs = (line.partition(":") for line in raw.decode("utf-8", "replace").split("\r\n")[1:] if line)
-    return {key: value.strip() for key, _, value in pairs if not key.lower().startswith(_DIRECTIVES)}
+def _headers(raw: bytes, without: tuple[bytes, ...] = _DIRECTIVES) -> bytes:
+    return b"\r\n".join(each for each in raw.split(b"\r\n") if not each.startswith(without))
 
 
 async def _skip(client: JetStream, stream: str, last: int, until: int) -> None:
@@ -143,20 +142,18 @@ async def _skip(client: JetStream, stream: str, last: int, until: int) -> None:
         end = min(until, last + _FILLERS)
         for _ in range(last + 1, end):
             await client.publish(f"{_STAGING}.{stream}.{_FILLER}")
-        await _publish(client, stream, _FILLER, end, b"", {})
+        await _publish(client, stream, _FILLER, end, b"", b"")
         await client.change(f"$JS.API.STREAM.PURGE.{stream}", object, {"filter": _FILLER})
         last = end
 
 
-async def _publish(
-    client: JetStream, stream: str, subject: str, sequence: int, data: bytes, headers: dict[str, str]
-) -> None:
+async def _publish(client: JetStream, stream: str, subject: str, sequence: int, data: bytes, headers: bytes) -> None:
     target, context = f"{_STAGING}.{stream}.{subject}", f"cannot restore message {sequence} of stream {stream}"
     with failing_as(context):
         answer = await replace(client, seconds=_ANSWER).deliver(target, _Acknowledgement, data, headers)
     if answer.duplicate:
         # the original was published again after the duplicate window
-        without_id = {key: value for key, value in headers.items() if key != "Nats-Msg-Id"}
+        without_id = _headers(headers, (b"Nats-Msg-Id:",))
         await _publish(client, stream, subject, sequence, data, without_id)
     elif answer.seq != sequence:
         raise RequestFailed(f"it was stored as {answer.seq}", context=context)

@@ -148,12 +148,12 @@ class JetStream(Connection, frozen=True):
         codes = TEMPORARY if outcome else TEMPORARY - {Code.NO_RESPONSE}
         return await retry(once, _attempts(patience, self.seconds), codes)
 
-    async def deliver(self, subject: str, kind: type[T], data: bytes, headers: dict[str, str] | None = None) -> T:
+    async def deliver(self, subject: str, kind: type[T], data: bytes, headers: bytes = b"") -> T:
         """Send data to a stream or an upload, at most once. Its subscription may still be on its way to this server."""
         send = partial(self._send, subject, kind, data, headers)
         return await retry(send, poll(timing.LOST_QUORUM, every=0.1), {Code.NO_RESPONDERS})
 
-    async def _send(self, subject: str, kind: type[T], data: bytes, headers: dict[str, str] | None = None) -> T:
+    async def _send(self, subject: str, kind: type[T], data: bytes, headers: bytes = b"") -> T:
         self.before_change()
         return decode(await self.request(subject, data, headers), kind, subject)
 

@@ -10,7 +10,9 @@ from typing import Final
 import nats.errors
 from msgspec import Struct
 from nats.aio.client import Client
+from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
+from nats.protocol.command import hpub_cmd
 
 from symphony_doctor.jetstream.errors import Code, RequestFailed, RequestUncertain
 
@@ -24,6 +26,13 @@ WINDOW: Final = 3.0
 def server_reason(error: object) -> str:
     """Return the text of a ``-ERR``, without what the protocol and nats-py put around it."""
     return str(error).removeprefix("nats:").removeprefix("-ERR").strip().strip("'")
+
+
+async def _next_response(inbox: Subscription, seconds: float) -> Msg:
+    message = await inbox.next_msg(timeout=seconds)
+    if (message.headers or {}).get("Status") == "503":
+        raise nats.errors.NoRespondersError
+    return message
 
 
 class Connection(Struct, frozen=True):
@@ -47,20 +56,33 @@ class Connection(Struct, frozen=True):
         """Return the bytes that a message may have: the lowest limit of the server, the account and the user."""
         return self.nats.max_payload
 
-    async def request(
-        self, subject: str, payload: bytes, headers: dict[str, str] | None = None, seconds: float = 0.0
-    ) -> bytes:
-        """Send one request, and return the response."""
-        with self._translated(subject):
-            reply = await self.nats.request(subject, payload, seconds or self.seconds, headers=headers or None)
+    async def request(self, subject: str, payload: bytes, headers: bytes = b"", seconds: float = 0.0) -> bytes:
+        """Send one request, and return the response. ``headers`` is a whole block, as a stream stores it."""
+        if headers:
+            async with self.inbox(subject) as inbox:
+                await self.publish(subject, payload, inbox.subject, headers)
+                reply = await _next_response(inbox, seconds or self.seconds)
+        else:
+            with self._translated(subject):
+                reply = await self.nats.request(subject, payload, seconds or self.seconds)
         if reply.data.startswith(b"-ERR"):
             raise RequestFailed(server_reason(reply.data.decode("utf-8", "replace")), None, subject)
         return reply.data
 
-    async def publish(self, subject: str, payload: bytes = b"", reply: str = "") -> None:
+    async def publish(self, subject: str, payload: bytes = b"", reply: str = "", headers: bytes = b"") -> None:
         """Send a message, and wait for nothing."""
         with self._translated(subject):
-            await self.nats.publish(subject, payload, reply=reply)
+            if not headers:
+                await self.nats.publish(subject, payload, reply=reply)
+                return
+            self.require_open(subject)
+            if len(headers) + len(payload) > self.max_payload:
+                raise nats.errors.MaxPayloadError
+            if {*subject} & {*" \t\r\n"}:
+                raise RequestFailed("the subject is not valid", None, subject)
+            # nats-py takes a dict of text, which has no repeated names and no other bytes
+            await self.nats._send_command(hpub_cmd(subject, reply, headers, payload))  # noqa: SLF001
+            await self.nats._flush_pending()  # noqa: SLF001
 
     @asynccontextmanager
     async def inbox(self, context: str, suffix: str = "") -> AsyncIterator[Subscription]:
@@ -90,9 +112,7 @@ class Connection(Struct, frozen=True):
                     await self.publish(subject, payload, reply)
                     with suppress(nats.errors.TimeoutError):
                         while not enough(responses):
-                            message = await inbox.next_msg(timeout=silence)
-                            if (message.headers or {}).get("Status") == "503":
-                                raise nats.errors.NoRespondersError
+                            message = await _next_response(inbox, silence)
                             responses = rounds.get(message.subject, [])
                             responses.append(message.data)
                         return responses

@@ -81,8 +81,19 @@ def test_limits_and_reasons(version, start):
             with pytest.raises(RequestFailed, match="Denied: permissions violation"):
                 await JetStream(narrow.nats, 1).read("Denied", object)
             # the server counts the headers too
+            odd = b"NATS/1.0\r\na: 1\r\na:\xff \r\nno colon\r\n\r\n"
+            with pytest.raises(RequestFailed, match="payload limit of 1,024 bytes"):
+                await narrow.request("s", bytes(1024), odd)
+            with pytest.raises(RequestFailed, match="no server responds"):
+                await narrow.request("s", b"", odd)
+            with pytest.raises(RequestFailed, match="subject is not valid"):
+                await narrow.request("s t", b"", odd)
+            await wide.create_stream({"name": "S", "subjects": ["s"]})
+            await narrow.deliver("s", object, bytes(1024 - len(odd)), odd)
+            assert (await wide.message("S", 1)).hdrs == odd
+            await narrow.nats.publish("s", bytes(1024), headers={"a": "b"})
             with pytest.raises(RequestUncertain, match="connection was lost: maximum payload violation"):
-                await narrow.request("s", bytes(1024), {"a": "b"}, 10 * PATIENCE)
+                await narrow.request("s", b"", odd, 10 * PATIENCE)
         with pytest.raises(RepairRefused, match=r"rejected the credentials \(Authorization Violation\)"):
             await log_in(lab, expires_at=1).__aenter__()
 
