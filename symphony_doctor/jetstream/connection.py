@@ -58,13 +58,18 @@ class Connection(Struct, frozen=True):
 
     async def request(self, subject: str, payload: bytes, headers: bytes = b"", seconds: float = 0.0) -> bytes:
         """Send one request, and return the response. ``headers`` is a whole block, as a stream stores it."""
-        if headers:
-            async with self.inbox(subject) as inbox:
-                await self.publish(subject, payload, inbox.subject, headers)
-                reply = await _next_response(inbox, seconds or self.seconds)
-        else:
-            with self._translated(subject):
-                reply = await self.nats.request(subject, payload, seconds or self.seconds)
+        try:
+            if headers:
+                async with self.inbox(subject) as inbox:
+                    await self.publish(subject, payload, inbox.subject, headers)
+                    reply = await _next_response(inbox, seconds or self.seconds)
+            else:
+                with self._translated(subject):
+                    reply = await self.nats.request(subject, payload, seconds or self.seconds)
+        except RequestUncertain:
+            if subject.lower() in getattr(self.nats, "denied", ()):
+                raise RequestFailed("permissions violation for this user", None, subject) from None
+            raise
         if reply.data.startswith(b"-ERR"):
             raise RequestFailed(server_reason(reply.data.decode("utf-8", "replace")), None, subject)
         return reply.data

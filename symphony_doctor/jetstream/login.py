@@ -13,7 +13,6 @@ import nats.errors
 from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
-from nats.aio.msg import Msg
 from nats.protocol.parser import PERMISSIONS_ERR
 
 from symphony_doctor.jetstream.client import JetStream
@@ -57,19 +56,11 @@ class _Client(Client):
 
     def __init__(self) -> None:
         super().__init__()
-        self._denied: set[str] = set()
+        self.denied: set[str] = set()
 
     @property
     def last_error(self) -> Exception | None:
         return self.reason or self._err
-
-    async def request(self, subject: str, *arguments: Any, **options: Any) -> Msg:  # noqa: ANN401 - passed on
-        try:
-            return await super().request(subject, *arguments, **options)
-        except TimeoutError:
-            if subject.lower() in self._denied:
-                raise RequestFailed("permissions violation for this user", None, subject) from None
-            raise
 
     def _process_info(self, info: dict[str, Any], *more: Any, **options: Any) -> Any:  # noqa: ANN401
         # only a later INFO has the limits of the account and the user (client.go, generateClientInfoJSON)
@@ -79,7 +70,7 @@ class _Client(Client):
 
     async def _process_err(self, err_msg: str) -> None:
         if PERMISSIONS_ERR in err_msg:
-            self._denied.update(err_msg.split('"')[1:2])
+            self.denied.update(err_msg.split('"')[1:2])
         else:
             self.reason = nats.errors.Error(err_msg)
         await super()._process_err(err_msg)

@@ -88,6 +88,8 @@ def test_limits_and_reasons(version, start):
                 await narrow.request("s", b"", odd)
             with pytest.raises(RequestFailed, match="subject is not valid"):
                 await narrow.request("s t", b"", odd)
+            with pytest.raises(RequestFailed, match="Denied: permissions violation"):
+                await narrow.request("Denied", b"", odd, 0.1)
             await wide.create_stream({"name": "S", "subjects": ["s"]})
             await narrow.deliver("s", object, bytes(1024 - len(odd)), odd)
             assert (await wide.message("S", 1)).hdrs == odd
