@@ -1,4 +1,4 @@
-"""``symphony-doctor backup``: save, inspect, verify and restore backups."""
+"""``symphony-doctor backup``: save, list, inspect, verify and restore backups."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ from symphony_doctor.formats.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+    from datetime import datetime
 
     from symphony_doctor.backup.identity import Encryption
 
@@ -37,7 +38,7 @@ def command() -> None:
 
     \b
     Examples:
-      symphony-doctor backup save /var/backups/symphony --temporary-keys
+      symphony-doctor backup save /var/backups/symphony --ssh --temporary-keys --passphrase-file /root/backup-passphrase
       symphony-doctor backup verify /var/backups/symphony
       symphony-doctor backup restore /var/backups/symphony --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
@@ -85,7 +86,7 @@ def save(
 
     \b
     Examples:
-      symphony-doctor backup save /var/backups/symphony --temporary-keys
+      symphony-doctor backup save /var/backups/symphony --ssh --temporary-keys --passphrase-file /root/backup-passphrase
       symphony-doctor backup save /var/backups/symphony --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.workflows import backup_save
@@ -131,22 +132,36 @@ def _encryption(recipients: tuple[str, ...], passphrase_file: Path | None) -> En
     return Encryption(passphrase=passphrase)
 
 
+@command.command("list")
+@_DIRECTORY
+@backup_restore.ACCOUNTS
+@backup_restore.STREAMS
+@JSON
+def list_(directory: Path | None, accounts: tuple[str, ...], streams: tuple[str, ...], *, is_json: bool) -> int:
+    """List the backups in DIR with their state and message count. The exit status is 1 if none has the stream."""
+    from symphony_doctor.backup.listing import list_lines, row_of
+    from symphony_doctor.sources.backups import list_backups
+
+    rows = [row_of(each, accounts, streams) for each in list_backups(directory or _of_inventory())][::-1]
+    _print({"backups": rows} if is_json else list_lines(rows))
+    return 0 if any(each["streams"] for each in rows) else 1
+
+
 @command.command("inspect")
 @_DIRECTORY
+@backup_restore.AT
 @click.option("--accounts", "is_brief", is_flag=True, help="List only the accounts, without their streams.")
 @JSON
-def inspect(directory: Path | None, *, is_brief: bool, is_json: bool) -> int:
+def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_json: bool) -> int:
     """List the contents of a backup. DIR is its folder, or a directory whose newest complete backup is used."""
     import msgspec
 
     from symphony_doctor.backup.save_text import contents_lines, summary
-    from symphony_doctor.formats.backup_manifest import INCOMPLETE, PARTIAL
-    from symphony_doctor.sources.backups import folders_in, open_backup
+    from symphony_doctor.sources.backups import all_folders, open_backup
 
     directory = directory or _of_inventory()
-    backup = open_backup(directory)
-    suffixes = ("", INCOMPLETE, PARTIAL) if backup.folder != directory else ()
-    others = sorted({each for it in suffixes for each in folders_in(directory, it)} - {backup.folder}, reverse=True)
+    backup = open_backup(directory, at)
+    others = [each for each in all_folders(directory) if each != backup.folder]
     document = {**summary(backup), "others": [*map(str, others)], "manifest": msgspec.to_builtins(backup.manifest)}
     _print(document if is_json else contents_lines(backup, others, is_detailed=not is_brief))
     return 0 if backup.manifest.is_whole else 1
@@ -154,16 +169,17 @@ def inspect(directory: Path | None, *, is_brief: bool, is_json: bool) -> int:
 
 @command.command("verify")
 @_DIRECTORY
+@backup_restore.AT
 @click.option("--restore-test", is_flag=True, help="Also restore every stream into a temporary server on loopback.")
 @JSON
-def verify(directory: Path | None, *, restore_test: bool, is_json: bool) -> int:
+def verify(directory: Path | None, at: datetime | None, *, restore_test: bool, is_json: bool) -> int:
     """Compare the files of a backup with their digests. The exit status is 1 if it is damaged or incomplete."""
     from symphony_doctor.backup.digests import damaged_files
     from symphony_doctor.backup.save_text import summary, verified_lines
     from symphony_doctor.sources.backups import open_backup
 
     directory = directory or _of_inventory()
-    backup = open_backup(directory)
+    backup = open_backup(directory, at)
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
     lines, failed = [*verified_lines(backup, damaged)], False

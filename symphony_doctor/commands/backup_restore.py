@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -10,7 +12,7 @@ import click
 
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import JSON, Option
+from symphony_doctor.cli.options import DURATION, JSON, Option
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
     DRY_RUN,
@@ -26,15 +28,34 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 
+
+def _last_second(text: str) -> datetime:
+    """Read a time or an age. A day or a minute means its end, so that it includes the backups that began in it."""
+    try:
+        if text.endswith(("s", "m", "h", "d")):
+            return datetime.now(UTC) - timedelta(seconds=DURATION.convert(text, None, None))
+        # the name of a folder can have a suffix
+        at = datetime.fromisoformat(re.sub(r"Z[-.].*", "Z", text))
+        clock = re.search(r"[T ](\d*)", text.replace(":", ""))
+        seconds = {2: 3600, 4: 60}.get(len(clock[1]), 1) if clock else 86400
+        return at.replace(tzinfo=at.tzinfo or UTC) + timedelta(seconds=seconds - 1)
+    except (ValueError, OverflowError, click.BadParameter):
+        raise click.BadParameter(f"{text!r} is not a valid time, such as 2026-12-24T02:00 or 3d") from None
+
+
+AT: Final = Option("--at", metavar="TIME", type=_last_second, help="Use the last backup up to this time (UTC) or age.")
+ACCOUNTS: Final = Option(
+    "--account", "accounts", multiple=True, metavar="NAME", help="Only this account, by name or key (repeatable)."
+)
+STREAMS: Final = Option("--stream", "streams", multiple=True, metavar="NAME", help="Only this stream (repeatable).")
 PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPath())
 
 
 @click.command("restore", cls=GroupedCommand)
 @click.argument("directory", metavar="[DIR]", type=UserPath(), required=False)
-@click.option(
-    "--account", "accounts", multiple=True, metavar="NAME", help="Only this account, by name or key (repeatable)."
-)
-@click.option("--stream", "streams", multiple=True, metavar="NAME", help="Only this stream (repeatable).")
+@AT
+@ACCOUNTS
+@STREAMS
 @click.option("--deleted-accounts", is_flag=True, help="Also restore accounts that were deleted after the backup.")
 @change_options(
     DRY_RUN,
@@ -48,6 +69,7 @@ PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPa
 @JSON
 def restore(
     directory: Path | None,
+    at: datetime | None,
     accounts: tuple[str, ...],
     streams: tuple[str, ...],
     deleted_accounts: bool,
@@ -75,7 +97,7 @@ def restore(
     if (directory := directory or request.backups) is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
     selection = Selection(accounts, streams, options.confirmed, deleted_accounts)
-    backup = open_backup(directory)
+    backup = open_backup(directory, at)
     return run_interruptible(workflow.restore(backup, selection, open_frame(request, options, is_json=is_json)))
 
 
@@ -83,6 +105,7 @@ def restore(
 @click.argument("directory", metavar="DIR", type=UserPath())
 @click.argument("node", metavar="NODE")
 @click.argument("target", metavar="TARGET")
+@AT
 @click.option("--key", metavar="FILE", type=UserPath(), help="Private key of age or SSH that decrypts the identity.")
 @PASSPHRASE_FILE.but(help="File with the passphrase.  [default: ask]")
 @SUDO.but(help="Use sudo on the host of an ssh:// target. It must not ask for a password.")
@@ -92,6 +115,7 @@ def restore_node(
     directory: Path,
     node: str,
     target: str,
+    at: datetime | None,
     key: Path | None,
     passphrase_file: Path | None,
     sudo: bool,
@@ -116,7 +140,7 @@ def restore_node(
     from symphony_doctor.workflows import backup_restore as workflow
     from symphony_doctor.workflows.frames import open_frame
 
-    backup = open_backup(directory)
+    backup = open_backup(directory, at)
     try:
         host, path = parse(target, sudo=sudo) if is_remote(target) else (None, Path(target).absolute())
     except ValueError as error:

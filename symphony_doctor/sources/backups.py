@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Literal
 
 from msgspec import Struct
 
@@ -22,6 +24,7 @@ from symphony_doctor.formats.backup_manifest import (
     SavedFile,
     read_manifest,
 )
+from symphony_doctor.model.command import shell_line
 
 
 class Backup(Struct, frozen=True):
@@ -34,6 +37,12 @@ class Backup(Struct, frozen=True):
         """Open a file of the backup. Raises ``OSError``, also for a symbolic link anywhere in its path."""
         return open_inside(self.folder, file.path)
 
+    def has(self, file: SavedFile) -> bool:
+        """Tell whether a file is there, with its size."""
+        with suppress(OSError):
+            return (self.folder / file.path).lstat().st_size == file.size
+        return False
+
     def read(self, file: SavedFile) -> bytes:
         """Read a small file of the backup. Raises ``BadBackupError``."""
         try:
@@ -41,6 +50,16 @@ class Backup(Struct, frozen=True):
                 return opened.read(min(file.size, LIMIT))
         except OSError as error:
             raise BadBackupError(f"cannot read {self.folder / file.path}: {reason_of(error)}") from None
+
+
+class Listed(Struct, frozen=True):
+    """A folder of a backup directory, with its time in whole seconds. ``reason`` is why it has no ``backup``."""
+
+    folder: Path
+    started_at: datetime
+    state: Literal["complete", "incomplete", "unfinished", "damaged"]
+    backup: Backup | None = None
+    reason: str = ""
 
 
 def reason_of(error: OSError) -> str:
@@ -107,24 +126,55 @@ def whole_backups(directory: Path) -> Iterator[Backup]:
             yield backup
 
 
-def open_backup(path: Path) -> Backup:
-    """Open the backup that a user named: one folder, or the newest whole backup of a directory.
+def is_backup(path: Path) -> bool:
+    """Tell whether a path is the folder of one backup, and not a directory of backups."""
+    return os.path.lexists(path / MANIFEST) or bool(WHOLE_NAME.match(path.name))
 
-    Only a folder that is named can be incomplete. If the newest backup is damaged, no older one is opened in its place.
-    Raises ``BadBackupError``.
-    """
-    if os.path.lexists(path / MANIFEST) or WHOLE_NAME.match(path.name):
-        return read_backup(path)
+
+def all_folders(directory: Path, most: int | None = None) -> list[Path]:
+    """Return the folders of a directory, newest first; at ``most`` so many of each kind. Raises ``OSError``."""
+    found = (each for suffix in ("", INCOMPLETE, PARTIAL) for each in folders_in(directory, suffix)[:most])
+    return sorted(found, key=_age, reverse=True)
+
+
+def describe(folder: Path) -> Listed:
+    """Read the manifest of a folder, if it has a valid one."""
     try:
-        whole, incomplete, partial = (folders_in(path, suffix) for suffix in ("", INCOMPLETE, PARTIAL))
+        backup = read_backup(folder)
+    except BadBackupError as error:
+        time = datetime.fromtimestamp(0, UTC)
+        with suppress(ValueError):
+            time = datetime.strptime(folder.name[:16], "%Y%m%dT%H%M%S%z")
+        return Listed(folder, time, "unfinished" if folder.suffix == PARTIAL else "damaged", reason=str(error))
+    time = backup.manifest.started_at.astimezone(UTC).replace(microsecond=0)
+    return Listed(folder, time, "complete" if backup.manifest.is_whole else "incomplete", backup)
+
+
+def list_backups(path: Path) -> Iterator[Listed]:
+    """Read one backup, or those of a directory from the newest on. Raises ``BadBackupError`` if there is none."""
+    try:
+        if folders := [path] if is_backup(path) else all_folders(path):
+            return map(describe, folders)
     except OSError as error:
         raise BadBackupError(f"cannot read {path}: {reason_of(error)}") from None
-    for folder in whole:
-        if (backup := read_backup(folder)).manifest.is_whole:
-            return backup
-        incomplete.append(folder)
-    if incomplete:
-        raise BadBackupError(f"{path} has no complete backup. To use an incomplete one, specify {incomplete[0]}")
-    if partial:
-        return read_backup(partial[0])
     raise BadBackupError(f"{path} contains no backup of symphony-doctor")
+
+
+def open_backup(path: Path, at: datetime | None = None) -> Backup:
+    """Open the backup that a user named: one folder, or the newest whole backup of a directory up to the time ``at``.
+
+    An incomplete one needs its folder or its exact time. No older backup is opened in place of a damaged one.
+    Raises ``BadBackupError``.
+    """
+    incomplete, reason, is_named = None, "", is_backup(path)
+    hint = f"To see all backups, run: {shell_line('symphony-doctor', 'backup', 'list', str(path))}"
+    for each in (each for each in list_backups(path) if at is None or each.started_at <= at):
+        if is_named or each.started_at == at or not (each.folder.suffix or each.state == "incomplete"):
+            if each.backup is None:
+                raise BadBackupError(each.reason if is_named else f"{each.reason}. {hint}")
+            return each.backup
+        incomplete, reason = incomplete or each.backup, reason or each.reason
+    if incomplete:
+        reason, hint = "", f"To use an incomplete one, specify {incomplete.folder}"
+    until = f" up to {at:%Y-%m-%d %H:%M:%S %Z}" if at else ""
+    raise BadBackupError(reason or f"{path} has no complete backup{until}. {hint}")
