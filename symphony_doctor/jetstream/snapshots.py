@@ -41,7 +41,9 @@ class _Upload(Struct):
 
 
 @asynccontextmanager
-async def snapshot(client: JetStream, stream: StreamInfo) -> AsyncIterator[tuple[Head, AsyncIterator[bytes]]]:
+async def snapshot(
+    client: JetStream, stream: StreamInfo, **options: bool
+) -> AsyncIterator[tuple[Head, AsyncIterator[bytes]]]:
     """Start a snapshot of a stream with its consumers, and yield its head and its chunks. Raises ``RequestFailed``.
 
     Before 2.15, that of a memory stream fails with ``Code.SNAPSHOT_FAILED``.
@@ -56,7 +58,7 @@ async def snapshot(client: JetStream, stream: StreamInfo) -> AsyncIterator[tuple
             # a new inbox for each request: a request that timed out can still start a snapshot
             await stack.aclose()
             parts = await stack.enter_async_context(client.inbox(subject))
-            body = {"deliver_subject": parts.subject, "chunk_size": chunk_size}
+            body = {"deliver_subject": parts.subject, "chunk_size": chunk_size, **options}
             return await client.read(subject, Head, body, patience=0), _chunks(client, parts)
 
         yield await retry(start, poll(PATIENCE), passing)
@@ -75,7 +77,7 @@ async def _chunks(client: JetStream, parts: Subscription) -> AsyncIterator[bytes
     headers = part.headers or {}
     if headers.get("Status", "").startswith(("4", "5")):
         status = f"{headers['Status']} {headers.get('Description', '')}".strip()
-        raise RequestFailed(f"the server reports status {status}")
+        raise RequestFailed(f"the server reports status {status}", int(headers["Status"]))
 
 
 async def upload(
