@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,7 +12,7 @@ import click
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.inventory import load_inventory
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import JSON
+from symphony_doctor.cli.options import JSON, Option, OptionSet
 from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, DRY_RUN, SERVICE, SYSTEM_KEY, YES, change_options
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import DEBUG_PODS, RUNNING_CLUSTER
@@ -30,6 +31,21 @@ if TYPE_CHECKING:
 
 _PATH: Final = UserPath()
 _DIRECTORY: Final = click.argument("directory", metavar="[DIR]", type=_PATH, required=False)
+
+
+def _count(text: str) -> float:
+    return math.inf if text == "unlimited" else click.IntRange(0).convert(text, None, None)
+
+
+_KEEP: Final = OptionSet(
+    "keep",
+    lambda **counts: {name: count for name, count in counts.items() if count},
+    Option("--keep", "newest", metavar="N", type=click.IntRange(1), help="Keep N backups, and remove older ones."),
+    *(
+        Option(f"--keep-{name}", name, metavar="N", type=_count, help=f"Likewise keep the last backup of N {periods}.")
+        for name, periods in (("daily", "days"), ("weekly", "weeks"), ("monthly", "months"))
+    ),
+)
 
 
 @click.group("backup")
@@ -58,7 +74,7 @@ command.add_command(backup_restore.restore_node)
     help="Encrypt the identity to this public key of age or SSH (repeatable).",
 )
 @backup_restore.PASSPHRASE_FILE.but(help="Encrypt the identity with this passphrase.")
-@click.option("--keep", metavar="N", type=click.IntRange(1), help="Afterwards remove all backups but the newest N.")
+@_KEEP
 @click.option("--exclude", multiple=True, metavar="ACCOUNT[/STREAM]", help="Leave this out (repeatable).")
 @change_options(
     DRY_RUN,
@@ -73,7 +89,7 @@ def save(
     directory: Path | None,
     recipients: tuple[str, ...],
     passphrase_file: Path | None,
-    keep: int | None,
+    keep: dict[str, float],
     exclude: tuple[str, ...],
     is_json: bool,
     target: Target,
@@ -89,13 +105,14 @@ def save(
       symphony-doctor backup save /var/backups/symphony --ssh --temporary-keys --passphrase-file /root/backup-passphrase
       symphony-doctor backup save /var/backups/symphony --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.backup.folder import Retention
     from symphony_doctor.workflows import backup_save
     from symphony_doctor.workflows.frames import open_frame
 
     encryption = _encryption(recipients, passphrase_file)
     request = request_of(target)
     directory = directory or _required(request.backups)
-    wanted = backup_save.SaveRequest(directory.absolute(), encryption, keep, exclude)
+    wanted = backup_save.SaveRequest(directory.absolute(), encryption, Retention(**keep) if keep else None, exclude)
     frame = open_frame(request, options, is_json=is_json, needs_terminal=True)
     document = run_interruptible(backup_save.save(wanted, frame))
     if is_json:

@@ -117,13 +117,7 @@ def read_backup(folder: Path) -> Backup:
 
 def whole_backups(directory: Path) -> Iterator[Backup]:
     """Yield the whole backups with a valid manifest, newest first. Raises ``OSError``."""
-    for folder in folders_in(directory):
-        try:
-            backup = read_backup(folder)
-        except BadBackupError:
-            continue
-        if backup.manifest.is_whole:
-            yield backup
+    return (each.backup for each in map(describe, folders_in(directory)) if each.backup and each.state == "complete")
 
 
 def is_backup(path: Path) -> bool:

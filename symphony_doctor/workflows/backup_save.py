@@ -31,14 +31,14 @@ from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.output import is_screen
 from symphony_doctor.errors import DoctorError, UsageError
-from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedIdentity
+from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedFile, SavedIdentity
 from symphony_doctor.jetstream.resolvers import SUBJECTS
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.model.words import first_few, plural, wrap
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
@@ -71,11 +71,11 @@ class UnreachableError(DoctorError):
 
 
 class SaveRequest(Struct, frozen=True):
-    """What to save, and where. ``keep`` is the number of backups to keep; ``None`` keeps all."""
+    """What to save, and where. Without ``keep``, all backups stay."""
 
     directory: Path
     encryption: Encryption | None = None
-    keep: int | None = None
+    keep: folders.Retention | None = None
     exclude: tuple[str, ...] = ()
 
 
@@ -86,6 +86,7 @@ class _Prepared(Struct, frozen=True):
     nodes: Sequence[NodeFiles]
     interrupted: Path | None
     earlier: folders.EarlierCopies
+    displaced: Sequence[Path]
 
 
 async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
@@ -107,7 +108,7 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
             prepared = await _prepare(wanted, frame)
             free = _show_plan(wanted, prepared, frame)
             if is_dry:
-                return plan_document(prepared.plan, directory, free)
+                return plan_document(prepared.plan, directory, free) | {"removed": [*map(str, prepared.displaced)]}
             # a backup must not keep the doctors of other hosts from a repair
             async with frame.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
                 backup = await _recorded(wanted, prepared, frame, started_at)
@@ -133,7 +134,7 @@ async def _get_access(wanted: SaveRequest, frame: Frame) -> None:
     _require_outside(wanted.directory, cluster, access)
     if lacks_system_account(cluster, access):
         locked = [each.account for each in plan_save(cluster, access, {}, wanted.exclude).missing]
-        removal = f", and remove all backups but the newest {wanted.keep}" if wanted.keep else ""
+        removal = f", and remove {wanted.keep}" if wanted.keep else ""
         await get_system_account(frame, f"Then back up all streams to {wanted.directory}{removal}.", locked)
 
 
@@ -170,7 +171,11 @@ async def _prepare(wanted: SaveRequest, frame: Frame) -> _Prepared:
     nodes = await asyncio.gather(*(read_node_files(each, shells.get(each.name)) for each in cluster.nodes))
     plan = plan_save(cluster, access, earlier, wanted.exclude)
     plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(nodes, wanted.encryption)))
-    return _Prepared(cluster, access, plan, nodes, interrupted, earlier)
+    now, has_identity = datetime.now(UTC), wanted.encryption and any(each.found for each in nodes)
+    new = Manifest(started_at=now, finished_at=now, cluster=cluster.name, operators=_operators(cluster))
+    new = replace(new, missing=plan.missing, identity=SavedIdentity(SavedFile("", 0, "")) if has_identity else None)
+    old = folders.outdated(wanted.directory, wanted.keep, new, is_saved=False)[0] if wanted.keep and backups else []
+    return _Prepared(cluster, access, plan, nodes, interrupted, earlier, old)
 
 
 def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None) -> Iterator[str]:
@@ -190,7 +195,9 @@ def _show_plan(wanted: SaveRequest, prepared: _Prepared, frame: Frame) -> int:
     plan, free = prepared.plan, usable_space(wanted.directory)
     lines = [*plan_lines(plan, wanted.directory, free, {each.key: each.name for each in prepared.cluster.accounts})]
     lines += [f"  Continue the interrupted backup {prepared.interrupted.name}"] if prepared.interrupted else []
-    lines += [f"  Then remove all backups but the newest {wanted.keep}"] if wanted.keep else []
+    if wanted.keep:
+        names = ", ".join(each.name for each in prepared.displaced) or "none"
+        lines += [f"  Then remove {wanted.keep}", *wrap(f"To be removed: {names}", 79, "    ", "    ")]
     lines += [*warning_lines(plan.warnings), "Dry run: nothing was changed."] if frame.options.dry_run else []
     frame.dialogue.tell("\n".join(lines))
     if plan.space > free:

@@ -165,9 +165,9 @@ def test_keep_spares_whole_backups_and_the_last_identity(tmp_path: Path) -> None
     edit(oldest, lambda it: it.update(cluster="one"))
     foreign, with_identity, old = save(cluster="two"), save(has_identity=True), save()
     first, second = save(is_whole=False), save(is_whole=False)
-    assert folders.outdated(tmp_path, 1, second.manifest) == ([first.folder], [])
+    assert folders.outdated(tmp_path, folders.Retention(1), second.manifest) == ([first.folder], [])
     new = save()
-    removed, dropped = folders.outdated(tmp_path, 1, new.manifest)
+    removed, dropped = folders.outdated(tmp_path, folders.Retention(1), new.manifest)
     assert (removed, "orders" in dropped) == ([old.folder, oldest, second.folder, first.folder], True)
     folders.remove_backups(tmp_path, removed)
     assert folders_in(tmp_path) == [new.folder, with_identity.folder, foreign.folder]
