@@ -160,9 +160,9 @@ def write_all(handle: int, content: bytes) -> None:
         left = left[os.write(handle, left) :]
 
 
-def synchronise(folder: Path) -> None:
-    """Sync a directory, so that new and renamed files in it survive a crash."""
-    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def synchronise(path: Path | str) -> None:
+    """Sync a file, or a directory so that new and renamed files in it survive a crash."""
+    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(handle)
     finally:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -13,15 +13,14 @@ from symphony_doctor.sources.backups import Backup, open_inside, reason_of
 _BLOCK: Final = 1024 * 1024
 
 
-def damage_of(folder: Path, file: SavedFile, advance: Callable[[int], None] = lambda _: None) -> str:
-    """Return how a file differs from its entry; empty if it is intact. ``advance`` gets the bytes as they are read."""
+def damage_of(folder: Path, file: SavedFile) -> str:
+    """Return how a file differs from its entry; empty if it is intact."""
     digest, size = hashlib.sha256(), 0
     try:
         with open_inside(folder, file.path) as opened:
             while size <= file.size and (block := opened.read(_BLOCK)):
                 digest.update(block)
                 size += len(block)
-                advance(len(block))
     except OSError as error:
         return reason_of(error)
     if size != file.size:
@@ -29,9 +28,7 @@ def damage_of(folder: Path, file: SavedFile, advance: Callable[[int], None] = la
     return "" if digest.hexdigest() == file.sha256 else "its digest does not match"
 
 
-def damaged_files(
-    backup: Backup, files: Iterable[SavedFile] | None = None, advance: Callable[[int], None] = lambda _: None
-) -> dict[str, str]:
+def damaged_files(backup: Backup, files: Iterable[SavedFile] | None = None) -> dict[str, str]:
     """Return path and reason of each damaged file among ``files``, which are all by default."""
     every = backup.manifest.files() if files is None else files
-    return {each.path: why for each in every if (why := damage_of(backup.folder, each, advance))}
+    return {each.path: why for each in every if (why := damage_of(backup.folder, each))}

@@ -32,7 +32,7 @@ from symphony_doctor.formats.backup_manifest import (
     read_manifest,
     write_manifest,
 )
-from symphony_doctor.sources.backups import Backup, describe, folders_in, whole_backups
+from symphony_doctor.sources.backups import Backup, describe, folders_in
 
 _PROGRESS: Final = "progress.jsonl"
 """One line for each stream that an unfinished backup has."""
@@ -54,10 +54,8 @@ EarlierCopies = dict[tuple[str, str], list[EarlierCopy]]
 
 def latest_backups(directory: Path) -> list[Backup]:
     """Return the newest whole backup and the newest incomplete one, as far as they exist. Raises ``OSError``."""
-    if not directory.exists():
-        return []
-    newest = (describe(each).backup for each in folders_in(directory, INCOMPLETE)[:1])
-    found = filter(None, (next(whole_backups(directory), None), *newest))
+    kinds = [folders_in(directory, suffix) for suffix in ("", INCOMPLETE) if directory.exists()]
+    found = filter(None, (next((it.backup for it in map(describe, each) if it.backup), None) for each in kinds))
     return sorted(found, key=lambda each: each.manifest.started_at, reverse=True)
 
 
@@ -134,12 +132,12 @@ def seal(folder: Path, manifest: Manifest) -> None:
     read_manifest(content, checksum_of(content), str(folder / MANIFEST))
     wanted = {each.path for each in manifest.files()}
     with ThreadPoolExecutor(_SYNCING) as pool:
-        list(pool.map(_sync, list(_without_strays(folder, {*wanted, _PROGRESS}))))
+        list(pool.map(synchronise, list(_without_strays(folder, {*wanted, _PROGRESS}))))
     write_file(folder, CHECKSUM, checksum_of(content))
     write_file(folder, MANIFEST, content)
     (folder / _PROGRESS).unlink(missing_ok=True)
     for each in (folder / CHECKSUM, folder / MANIFEST, folder):
-        _sync(str(each))
+        synchronise(each)
 
 
 def _without_strays(folder: Path, wanted: set[str]) -> Iterator[str]:
@@ -155,14 +153,6 @@ def _without_strays(folder: Path, wanted: set[str]) -> Iterator[str]:
             yield parent
         else:
             Path(parent).rmdir()
-
-
-def _sync(path: str) -> None:
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
 
 
 def _new_name(directory: Path, started_at: datetime) -> str:

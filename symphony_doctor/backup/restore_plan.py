@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
+from pathlib import Path
 from typing import Any, Final
 
 from msgspec import Struct
@@ -15,7 +16,7 @@ from symphony_doctor.backup.restore_history import History
 from symphony_doctor.backup.restore_origins import Key
 from symphony_doctor.backup.restore_room import fit_streams
 from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
+from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import issued_at
 from symphony_doctor.jetstream.closing import is_replacing, restoring
@@ -25,12 +26,16 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import newest_token, operator_keys, system_account, trusted_signers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
+from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.room import Room
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.node.tokens import token_of
 
 NEW_ARCHIVES: Final = (2, 15)
 """The first server version that reads stream.arc.s2, and that notices a recreated source."""
+
+RECREATED: Final = "symphony.buckets"
+"""The word that confirms all buckets that Symphony has created on new nodes. No stream has a dot in its name."""
 
 
 class Action(StrEnum):
@@ -76,6 +81,7 @@ class StreamStep(Struct, frozen=True):
     reason: str = ""
     replicas: int = 0
     word: str = ""
+    may_lack: bool = False
 
 
 class Follower(Struct, frozen=True):
@@ -83,6 +89,15 @@ class Follower(Struct, frozen=True):
 
     stream: StreamRecord
     origins: tuple[StreamStep, ...]
+
+
+class OtherCopy(Struct, frozen=True):
+    """A stream in a backup that was not taken. With ``is_missing``, the restore is incomplete without it."""
+
+    folder: Path
+    saved: SavedStream
+    is_newer: bool
+    is_missing: bool
 
 
 class RestorePlan(Struct, frozen=True):
@@ -95,6 +110,8 @@ class RestorePlan(Struct, frozen=True):
     followers: tuple[Follower, ...]
     notes: tuple[str, ...]
     version: tuple[int, ...]
+    omitted: tuple[Omission, ...] = ()
+    others: tuple[OtherCopy, ...] = ()
 
     @property
     def changes(self) -> bool:
@@ -107,7 +124,8 @@ class RestorePlan(Struct, frozen=True):
     def is_complete(self) -> bool:
         """Tell whether the plan leaves out nothing that was asked for."""
         actions = {*(each.action for each in self.accounts), *(each.action for each in self.streams)}
-        return not actions & {Action.UNCONFIRMED, Action.REFUSE}
+        lacks_data = self.omitted or any(each.is_missing for each in self.others)
+        return not lacks_data and not actions & {Action.UNCONFIRMED, Action.REFUSE}
 
     def label(self, key: Key) -> str:
         """Return ``ACCOUNT/STREAM``."""
@@ -119,7 +137,7 @@ class Situation(Struct, frozen=True):
 
     ``cluster`` is as observed, and ``streams`` are those that its servers report. ``jwts`` are those of the backup.
     ``deleted`` are the accounts that a resolver's directory records as deleted. ``obstacle`` returns why the doctor
-    cannot log in to an account of a cluster.
+    cannot log in to an account of a cluster. ``lacks`` tells which streams have lost saved data; ``None`` is unknown.
     """
 
     manifest: Manifest
@@ -129,6 +147,7 @@ class Situation(Struct, frozen=True):
     history: History
     deleted: frozenset[str]
     obstacle: Callable[[str, Cluster], str]
+    lacks: Mapping[Key, bool | None] = {}
 
 
 def backup_id(manifest: Manifest) -> str:
@@ -212,18 +231,20 @@ def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
     names = account_names(manifest)
     versions = [version_numbers(node.version.value) for node in cluster.nodes if isinstance(node.version, Seen)]
     version = min(versions, default=())
-    is_in_use = _is_in_use(situation)
+    is_in_use = is_saved_cluster(situation)
     accounts = [_account_step(situation, selection, key, is_in_use=is_in_use) for key in keys]
     future = with_pushed(cluster, accounts)
     # Symphony's own state gets its room first
     chosen.sort(key=lambda each: (each.name not in SYSTEM_BUCKETS or bool(each.config.get("mirror")), each.key))
     steps = {each.key: _stream_step(situation, selection, each) for each in chosen}
     steps = _confirmed(steps, names, selection.confirmed, situation.history)
+    if not is_in_use and not selection.streams:
+        steps |= _recreated(steps, situation.history, is_confirmed=RECREATED in selection.confirmed)
     steps = _possible(situation, accounts, future, steps, version)
-    notes = (
-        [] if manifest.is_whole else ["The backup is incomplete. `symphony-doctor backup inspect` lists what it lacks."]
-    )
-    return RestorePlan(backup_id(manifest), names, tuple(accounts), tuple(steps.values()), (), tuple(notes), version)
+    used = {(each.account, name) for each in situation.streams.values() if each.messages for name in (each.name, "")}
+    asked = (each for each in manifest.missing if each.account in keys or not selection.accounts)
+    omitted = tuple(each for each in asked if not selection.streams and (each.account, each.stream) not in used)
+    return RestorePlan(backup_id(manifest), names, tuple(accounts), tuple(steps.values()), (), (), version, omitted)
 
 
 def _seconds_between(earlier: str, later: str) -> float | None:
@@ -246,7 +267,7 @@ def _is_restored(history: History, existing: StreamRecord) -> bool:
     return seconds is not None and seconds >= 0
 
 
-def _is_in_use(situation: Situation) -> bool:
+def is_saved_cluster(situation: Situation) -> bool:
     """Tell whether the cluster is the one that was saved. An account that it lacks was then deleted."""
     return any(
         (existing := situation.streams.get(each.key)) is not None
@@ -302,22 +323,25 @@ def _stream_step(situation: Situation, selection: Selection, saved: SavedStream)
         return StreamStep(saved, Action.RESTORE)
     if restoring(existing.config):
         return StreamStep(saved, Action.RESTORE, existing)
-    is_whole = saved.method == "definition" or existing.last >= saved.last_seq
+    is_whole = existing.last >= saved.last_seq
     # a copy that has no leader, or that differs from its leader, can have messages that the leader lacks
     is_known = existing.leader in existing.copies and max(existing.copies.values()) <= existing.last
     has_nothing = is_known and is_empty(existing.config, existing.messages, existing.last)
-    was_emptied = bool(selection.streams and has_nothing and saved.messages)
-    if _is_restored(situation.history, existing) and is_whole:
-        if saved.key in situation.history.unfinished or not was_emptied:
-            return StreamStep(saved, Action.KEEP, existing, "It was restored earlier")
-    elif saved.method == "definition" or (is_original(saved, existing) and is_whole and not selection.streams):
+    was_emptied = selection.streams and has_nothing and saved.messages and saved.key not in situation.history.unfinished
+    is_restored, lacks = _is_restored(situation.history, existing), situation.lacks.get(saved.key, False)
+    reason = f"It has {existing.messages:,} messages up to sequence {existing.last:,}; "
+    reason += f"the backup has {saved.messages:,} up to {saved.last_seq:,}"
+    if saved.method == "definition":
         return StreamStep(saved, Action.KEEP, existing)
+    if is_whole and not was_emptied and (is_restored or (is_original(saved, existing) and not selection.streams)):
+        durable = {each.name for each in saved.consumers if not each.config.get("inactive_threshold")}
+        if lost := sorted(durable - {each.name for each in existing.consumers}):
+            reason = f"It lacks consumer {first_few(lost, 3)}, which a client can also create again. {reason}"
+        if lacks or lost:
+            return StreamStep(saved, Action.UNCONFIRMED, existing, "Saved data is missing. " * bool(lacks) + reason)
+        return StreamStep(saved, Action.KEEP, existing, "It was restored earlier" * is_restored, may_lack=lacks is None)
     if has_nothing:
         return StreamStep(saved, Action.REPLACE_EMPTY, existing)
-    reason = (
-        f"It has {existing.messages:,} messages up to sequence {existing.last:,}; "
-        f"the backup has {saved.messages:,} up to {saved.last_seq:,}"
-    )
     return StreamStep(saved, Action.UNCONFIRMED, existing, reason)
 
 
@@ -343,6 +367,18 @@ def _confirmed(
         action = Action.REPLACE if is_confirmed and not is_done else step.action
         found[account, name] = replace(step, action=action, word=word)
     return found
+
+
+def _recreated(steps: Mapping[Key, StreamStep], history: History, *, is_confirmed: bool) -> dict[Key, StreamStep]:
+    """Give one word to the new buckets of Symphony's account, and to the users' mirrors of its system buckets."""
+    owners = {key[0] for key, each in steps.items() if key[1] in SYSTEM_BUCKETS and not each.saved.config.get("mirror")}
+    return {
+        key: replace(step, word=RECREATED, action=Action.REPLACE if is_confirmed else step.action)
+        for key, step in steps.items()
+        if (live := step.existing) and step.action in {Action.UNCONFIRMED, Action.REPLACE_EMPTY}
+        if (owners == {key[0]} and step.saved.is_bucket) or live.config.get("mirror", {}).get("name") in SYSTEM_BUCKETS
+        if not _is_restored(history, live)
+    }
 
 
 def _possible(

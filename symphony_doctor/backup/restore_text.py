@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
+from pathlib import Path
 from typing import Any, Final
 
-from symphony_doctor.backup.restore_plan import Action, RestorePlan, StreamStep
+from symphony_doctor.backup.restore_plan import RECREATED, Action, RestorePlan, StreamStep
 from symphony_doctor.backup.restore_run import Result
-from symphony_doctor.model.command import confirmation
+from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.model.command import confirmation, shell_line
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.sources.backups import Backup
 
 _FEW: Final = 4
+_LEFT_OUT: Final = (Action.REFUSE, Action.UNCONFIRMED)
 
 
 def _grouped(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
@@ -25,7 +29,16 @@ def _grouped(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
         yield f"    {reason}"
 
 
-def plan_lines(backup: Backup, plan: RestorePlan) -> Iterator[str]:
+def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str, verb: str = "") -> str:
+    """Return the command that was typed for a backup, with another folder or selection, and no consent to a loss."""
+    dropped = {"--at", "--yes-destructive", *(("--account", "--stream") if selection else ())}
+    words, places = typed[typed.index("backup") + 1 :], {backup.folder, backup.folder.parent}
+    kept = [it for before, it in pairwise(words) if dropped.isdisjoint((before, it.partition("=")[0]))]
+    kept = [it for it in kept if Path(it) not in places and not (selection and it == "--deleted-accounts")]
+    return shell_line("symphony-doctor", "backup", verb or words[0], str(folder), *selection, *kept)
+
+
+def plan_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> Iterator[str]:
     """Yield the lines of a plan. What needs a decision comes last."""
     yield f"Backup {backup.folder}, started {backup.manifest.started_at:%Y-%m-%d %H:%M} UTC"
     for action, verb in ((Action.RESTORE, "Create"), (Action.REPLACE, "Push the newer JWT of")):
@@ -35,16 +48,47 @@ def plan_lines(backup: Backup, plan: RestorePlan) -> Iterator[str]:
             yield from _grouped((plan.names[each.key], each.reason) for each in chosen if each.reason)
     yield from _stream_lines(plan)
     yield from plan.notes
-    refused = [(f"account {plan.names[each.key]}", each.reason) for each in plan.accounts if _is_left_out(each.action)]
+    if not backup.manifest.is_whole:
+        yield "The backup is incomplete. `symphony-doctor backup inspect` lists what it lacks."
+    refused = [(f"account {plan.names[each.key]}", each.reason) for each in plan.accounts if each.action in _LEFT_OUT]
     refused += [(plan.label(each.saved.key), each.reason) for each in plan.streams if each.action is Action.REFUSE]
+    refused += [(plan.label((it.account, it.stream or "*")), f"Not in the backup: {it.reason}") for it in plan.omitted]
     if refused:
         yield "Cannot restore:"
         yield from _grouped(refused)
-    if unconfirmed := [each for each in plan.streams if each.action is Action.UNCONFIRMED]:
-        yield f"Skip {plural(len(unconfirmed), 'existing stream')}:"
-        yield from _grouped((plan.label(each.saved.key), each.reason) for each in unconfirmed)
-        yield f"To save and then replace {'it' if len(unconfirmed) == 1 else 'them'}, add:"
-        yield f"  {' '.join(dict.fromkeys(confirmation(each.word) for each in unconfirmed))}"
+    yield from _choice_lines(backup, plan, typed)
+
+
+def _choice_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> Iterator[str]:
+    """Yield what can stay missing, each with the command that brings it back."""
+
+    def commands(streams: Sequence[SavedStream], folder: Path, *more: str, verb: str = "") -> Iterator[str]:
+        for key in [*dict.fromkeys(each.account for each in streams)][:_FEW]:
+            # with --stream, a deleted account would not be restored
+            names = (x for it in streams if it.account == key in plan.names for x in ("--stream", it.name))
+            yield "  " + retyped(typed, backup, folder, "--account", plan.names.get(key, key), *names, *more, verb=verb)
+
+    if unsure := [each.saved for each in plan.streams if each.may_lack and each.action is Action.KEEP]:
+        yield f"Only counts and sequences were compared for {first_few((plan.label(it.key) for it in unsure), 2)}."
+        yield "They do not show what was deleted." + " To compare the keys, run:" * any(it.is_bucket for it in unsure)
+        yield from commands([each for each in unsure if each.is_bucket], backup.folder, verb="diff")
+    for folder, is_newer in dict.fromkeys((each.folder, each.is_newer) for each in plan.others):
+        copies = [each.saved for each in plan.others if each.folder == folder]
+        counts = first_few((f"{each.name} with {each.messages:,} messages" for each in copies), 2)
+        yield f"{'A newer' if is_newer else 'An older'} backup has {counts}. To use it, run:"
+        yield from commands(copies, folder)
+    if skipped := [each for each in plan.streams if each.action is Action.UNCONFIRMED]:
+        yield f"Skip {plural(len(skipped), 'existing stream')}:"
+        count = sum(each.existing.messages for each in skipped if each.existing and each.word == RECREATED)
+        new = f"They were created after the backup, and have {count:,} messages"
+        yield from _grouped((plan.label(it.saved.key), new if it.word == RECREATED else it.reason) for it in skipped)
+    live = (it for it in plan.streams if it.action in {Action.UNCONFIRMED, Action.REPLACE_EMPTY} and it.saved.is_bucket)
+    if kept := [it.saved for it in live if it.existing and it.existing.last and it.word != RECREATED]:
+        yield "To bring back only deleted keys (or, with --keys PATTERN, changed ones), run:"
+        yield from commands(kept, backup.folder, "--missing")
+    if words := dict.fromkeys(confirmation(each.word) for each in skipped):
+        yield f"To save and then replace the whole stream{'s' * (len(skipped) > 1)}, run:"
+        yield f"  {shell_line('symphony-doctor', *typed)} {' '.join(words)}"
 
 
 def _stream_lines(plan: RestorePlan) -> Iterator[str]:
@@ -70,10 +114,6 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
             yield names(chosen)
 
 
-def _is_left_out(action: Action) -> bool:
-    return action in {Action.REFUSE, Action.UNCONFIRMED}
-
-
 def result_lines(plan: RestorePlan, result: Result) -> Iterator[str]:
     """Yield the lines of a result. The verdict comes last."""
     yield from result.notes
@@ -87,13 +127,10 @@ def result_lines(plan: RestorePlan, result: Result) -> Iterator[str]:
     done = f"Restored {plural(len(result.restored), 'stream')} with {sum(result.restored.values()):,} messages"
     done += f", and {plural(len(result.accounts), 'account')}." if result.accounts else "."
     yield done + (" Every replica matches the backup." if result.restored else "")
-    left = sum(_is_left_out(each.action) for each in plan.streams) + sum(
-        _is_left_out(each.action) for each in plan.accounts
-    )
     if result.failed:
         yield f"The restore is incomplete: {len(result.failed)} failed. Run the same command again to continue."
-    elif left:
-        yield f"The restore is incomplete: the plan above leaves out {left}."
+    elif not plan.is_complete:
+        yield "The restore is incomplete: the plan above names what it leaves out."
 
 
 def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[str, Any]:
@@ -121,6 +158,7 @@ def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[s
                 "name": each.saved.name,
                 "action": each.action.value,
                 "reason": each.reason,
+                "may_lack_data": each.may_lack,
                 "confirm_with": each.word or None,
                 "replicas": each.replicas or None,
                 "messages": done.restored.get(each.saved.key, each.saved.messages),
@@ -129,6 +167,11 @@ def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[s
                 "replaced_copies": done.copies.get(each.saved.key, []),
             }
             for each in plan.streams
+        ],
+        "omitted": [{"account": each.account, "name": each.stream, "reason": each.reason} for each in plan.omitted],
+        "other_backups": [
+            {"backup": str(it.folder), "account": it.saved.account, "name": it.saved.name, "newer": it.is_newer}
+            for it in plan.others
         ],
         "notes": [*plan.notes, *done.notes],
     }

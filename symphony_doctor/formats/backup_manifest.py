@@ -103,6 +103,11 @@ class SavedStream(Struct, frozen=True):
         return self.account, self.name
 
     @property
+    def is_bucket(self) -> bool:
+        """Tell whether it has keys or objects of its own."""
+        return self.name.startswith(("KV_", "OBJ_")) and not self.config.get("mirror")
+
+    @property
     def files(self) -> tuple[SavedFile, ...]:
         """Return its files."""
         return tuple(each for each in (self.meta, self.archive) if each is not None)

@@ -42,7 +42,7 @@ class Backups(Struct, frozen=True):
     unusable: tuple[BackupSummary, ...] = ()
     """the backups that are running, were interrupted, lack streams, or have a damaged manifest"""
     streams: tuple[StreamBackup, ...] = ()
-    """the newest copy of each stream in a complete backup, sorted by account and name"""
+    """the newest copy of each stream, or the one before it was emptied, sorted by account and name"""
 
     def newest(self, system_accounts: frozenset[str]) -> BackupSummary | None:
         """Return the newest complete backup, except those that are known to be of another cluster."""
@@ -52,7 +52,7 @@ class Backups(Struct, frozen=True):
         return None
 
     def stream(self, account: str, name: str) -> StreamBackup | None:
-        """Return the newest copy of a stream, by binary search."""
+        """Return the copy of a stream to restore, by binary search."""
         at = bisect_left(self.streams, (account, name), key=lambda each: (each.account, each.name))
         found = self.streams[at] if at < len(self.streams) else None
         return found if found is not None and (found.account, found.name) == (account, name) else None

@@ -236,13 +236,13 @@ def _unknown(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, st
         if not node.is_down and isinstance(node.jetstream, Missing):
             yield node.name, node.jetstream.why
     # the streams of a deleted account get a leader only through restarts
-    deleted = frozenset(_deleted_accounts(cluster))
+    deleted = frozenset(deleted_accounts(cluster))
     served = (stream for stream in cluster.streams if stream.account not in deleted)
     if leaderless := sum(stream.state is None or not stream.by_leader for stream in served):
         yield "", f"no server leads {leaderless} of {len(cluster.streams)} streams"
 
 
-def _deleted_accounts(cluster: Cluster) -> Iterator[str]:
+def deleted_accounts(cluster: Cluster) -> Iterator[str]:
     """Yield the accounts that a node has deleted, and does not serve again yet."""
     for node in cluster.nodes:
         if isinstance(node.server, Seen):

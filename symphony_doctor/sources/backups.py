@@ -22,6 +22,7 @@ from symphony_doctor.formats.backup_manifest import (
     BadBackupError,
     Manifest,
     SavedFile,
+    SavedStream,
     read_manifest,
 )
 from symphony_doctor.model.command import shell_line
@@ -115,9 +116,20 @@ def read_backup(folder: Path) -> Backup:
     return Backup(folder, read_manifest(content, checksum, str(folder / MANIFEST)))
 
 
-def whole_backups(directory: Path) -> Iterator[Backup]:
-    """Yield the whole backups with a valid manifest, newest first. Raises ``OSError``."""
-    return (each.backup for each in map(describe, folders_in(directory)) if each.backup and each.state == "complete")
+def other_backups(backup: Backup) -> Iterator[Backup]:
+    """Yield the usable backups of the same installation beside one, newest first."""
+    with suppress(OSError):
+        for other in (describe(each).backup for each in all_folders(backup.folder.parent) if each != backup.folder):
+            if other and other.manifest.system_account == backup.manifest.system_account:
+                yield other
+
+
+def is_fuller(old: SavedStream, new: SavedStream) -> bool:
+    """Tell whether a stream has lost messages between two backups, other than by its retention."""
+    limits = ("max_age", "max_bytes", "allow_msg_ttl") if new.messages else ()
+    shrinks = new.config.get("retention", "limits") != "limits" or any(new.config.get(each, 0) > 0 for each in limits)
+    has_expired = 0 < old.config.get("max_age", 0) / 1e9 <= (new.saved_at - old.saved_at).total_seconds()
+    return old.messages > new.messages and not has_expired and (new.last_seq < old.last_seq or not shrinks)
 
 
 def is_backup(path: Path) -> bool:

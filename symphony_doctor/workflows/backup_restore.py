@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, nullcontext
+from itertools import chain
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -14,9 +15,11 @@ from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.digests import damaged_files
 from symphony_doctor.backup.identity import decrypt_identity
 from symphony_doctor.backup.restore_followers import whole_plan
+from symphony_doctor.backup.restore_gaps import lacks_messages, with_other_copies
 from symphony_doctor.backup.restore_history import History, Recorder
 from symphony_doctor.backup.restore_nodes import FileStep, State, plan_files, saved_node, write_files
 from symphony_doctor.backup.restore_plan import (
+    RECREATED,
     Action,
     RestorePlan,
     Selection,
@@ -27,15 +30,15 @@ from symphony_doctor.backup.restore_plan import (
     with_pushed,
 )
 from symphony_doctor.backup.restore_run import LOGIN_LASTS, Restore, upload_size
-from symphony_doctor.backup.restore_text import document, plan_lines, result_lines
+from symphony_doctor.backup.restore_text import document, plan_lines, result_lines, retyped
 from symphony_doctor.changes.access import endpoints_of
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.frame import Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.console.output import write_json
-from symphony_doctor.errors import InputError
-from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedFile
+from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedFile, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.client import JetStream
@@ -46,13 +49,13 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation, shell_line
-from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import has_seed, trusted_signers
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
 from symphony_doctor.polling import poll
 from symphony_doctor.reports.stream_progress import Progress
-from symphony_doctor.sources.backups import Backup, whole_backups
+from symphony_doctor.safety.stopping import deleted_accounts
+from symphony_doctor.sources.backups import Backup, other_backups
 from symphony_doctor.workflows.access_step import (
     get_system_account,
     keys_lines,
@@ -70,9 +73,26 @@ def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
         raise BadBackupError(f"{backup.folder / path} is damaged: {why}.{more} Nothing was changed")
 
 
+def select_or_offer(backup: Backup, selection: Selection, frame: Frame) -> tuple[list[str], list[SavedStream]]:
+    """Return the selected accounts and streams. Raises ``UsageError``, with a command if another backup has them."""
+    try:
+        return select(backup.manifest, selection)
+    except UsageError as error:
+        own = {*(each.id for each in backup.manifest.accounts), *(each.key for each in backup.manifest.streams)}
+        for other in other_backups(backup):
+            try:
+                keys, streams = select(other.manifest, selection)
+            except UsageError:
+                continue
+            if not own >= {*keys, *(each.key for each in streams)}:
+                command = retyped(frame.options.typed, backup, other.folder)
+                raise UsageError(f"{error}. Another backup has it:\n  {command}") from None
+        raise
+
+
 async def restore(backup: Backup, selection: Selection, frame: Frame) -> int:
     """Restore accounts and streams into a running cluster, and return the exit status."""
-    keys, streams = select(backup.manifest, selection)
+    keys, streams = select_or_offer(backup, selection, frame)
     accounts = [each for each in backup.manifest.accounts if each.id in set(keys) and each.jwt is not None]
     files = [*(each.jwt for each in accounts if each.jwt), *(file for each in streams for file in each.files)]
     if (size := sum(each.size for each in files)) > 2**30:
@@ -139,25 +159,33 @@ async def _situation(backup: Backup, jwts: dict[str, Jwt], frame: Frame) -> Situ
     async with _system(frame) as system:
         streams = await read_all_streams(system, [node.peer_name for node in cluster.nodes if node.is_up])
     history = History.read(frame.journal.entries(), backup_id(backup.manifest))
-    deleted = frozenset(_deleted_accounts(cluster))
-    return Situation(backup.manifest, jwts, cluster, {each.key: each for each in streams}, history, deleted, obstacle)
+    live, deleted = {each.key: each for each in streams}, frozenset(deleted_accounts(cluster))
+    lacks = {it.key: lacks_messages(backup, it, live[it.key]) for it in backup.manifest.streams if it.key in live}
+    return Situation(backup.manifest, jwts, cluster, live, history, deleted, obstacle, lacks)
 
 
 async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, frame: Frame) -> int:
     dialogue, is_dry, result = frame.dialogue, frame.options.dry_run, None
     situation, recorder = await _situation(backup, jwts, frame), Recorder(frame.journal, backup_id(backup.manifest))
-    plan = whole_plan(situation, selection)
-    dialogue.show(plan_lines(backup, plan))
-    if not is_dry and dialogue.can_ask and (words := _ask_names(plan, dialogue)):
+    plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
+    can_ask = not is_dry and dialogue.can_ask
+    # after the loss of all nodes, one word confirms the whole plan
+    is_one = can_ask and {each.word for each in plan.streams if each.action is Action.UNCONFIRMED} == {RECREATED}
+    dialogue.show(() if is_one else plan_lines(backup, plan, frame.options.typed))
+    if can_ask and (words := {RECREATED} if is_one else _ask_names(plan, dialogue)):
         selection = replace(selection, confirmed=selection.confirmed | words)
-        plan = whole_plan(situation, selection)
-        dialogue.show(plan_lines(backup, plan))
+        plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
+        dialogue.show(plan_lines(backup, plan, frame.options.typed))
     dialogue.show(keys_lines(frame, (each.saved.account for each in plan.streams if each.action.changes)))
-    frame.is_confirmed &= plan.is_complete and not any(each.action is Action.REPLACE for each in plan.accounts)
+    if is_one and not dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
+        raise Declined("nothing was changed. To restore only the other streams, add --yes")
+    is_plain = plan.is_complete and not plan.others and all(each.action is not Action.REPLACE for each in plan.accounts)
+    frame.is_confirmed = is_one or (frame.is_confirmed and is_plain)
     if not plan.changes:
         # the streams can be those of a restore that still runs
         async with nullcontext() if is_dry else frame.locks.held((), frame.shells.values()):
-            dialogue.show(["Nothing to restore." if plan.is_complete else "Nothing was restored."])
+            is_sure = is_plain and not any(each.may_lack for each in plan.streams)
+            dialogue.show(["Nothing to restore." if is_sure else "Nothing was restored."])
             if situation.history.unfinished and plan.is_complete and not is_dry:
                 recorder.write(restore_history.RESTORE, f"Restore the backup {backup.folder.name}")
     elif not is_dry:
@@ -196,15 +224,7 @@ def _confirmed_part(confirmed: RestorePlan, fresh: RestorePlan, dialogue: Dialog
             raise Outdated(f"stream {label} was changed")
         if was.changes and not step.action.changes:
             dialogue.warn(f"Stream {label} was changed since the plan, and stays as it is")
-    return fresh
-
-
-def _deleted_accounts(cluster: Cluster) -> Iterator[str]:
-    for node in cluster.nodes:
-        if isinstance(node.store, Seen):
-            yield from (each.subject for each in node.store.value.deleted_accounts)
-        if isinstance(node.server, Seen):
-            yield from (each.subject for each in node.server.value.deleted_accounts or ())
+    return replace(fresh, others=confirmed.others)
 
 
 def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
@@ -223,8 +243,11 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     """Write the configuration of the node of a shell to its directory, and return the exit status."""
     manifest, options, dialogue = backup.manifest, frame.options, frame.dialogue
     frame.journal.cluster = manifest.cluster
-    if manifest.identity is None:
-        raise InputError(f"{backup.folder} was saved without the identity. {_other_identity(backup)}")
+    every = (each for each in chain([backup], other_backups(backup)) if each.manifest.identity)
+    best = next((each for each in every for it in each.manifest.nodes if it.name == shell.name and it.files), backup)
+    if best is not backup or manifest.identity is None:
+        way = f"Run:\n  {retyped(options.typed, backup, best.folder)}" if best is not backup else "Use another copy"
+        raise InputError(f"{backup.folder} lacks the identity of {shell.name} (symphony.config, nats.config). {way}")
     node = saved_node(backup, shell.name)
     system = (each.jwt for each in manifest.accounts if each.id == manifest.system_account and each.jwt)
     require_intact(backup, [manifest.identity.file, *system])
@@ -254,15 +277,6 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
             {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}, dialogue.known
         )
     return 0 if is_applied or not is_needed or (options.dry_run and is_allowed) else 1
-
-
-def _other_identity(backup: Backup) -> str:
-    """Return where the identity is that a backup lacks."""
-    with suppress(OSError):
-        for other in whole_backups(backup.folder.parent):
-            if other.manifest.identity is not None and other.manifest.operators == backup.manifest.operators:
-                return f"The newest backup with it is {other.folder}. Use that folder for this command"
-    return "Restore symphony.config and nats.config from another copy"
 
 
 def _file_lines(steps: Iterable[FileStep], shell: NodeShell, suffix: str) -> Iterator[str]:

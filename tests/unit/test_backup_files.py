@@ -26,7 +26,7 @@ from symphony_doctor.formats import backup_manifest
 from symphony_doctor.formats.backup_manifest import BadBackupError, Omission, SavedIdentity, is_safe_path, safe_name
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, S2_HEAD, TAR, chunks_of, entries_of, flaw_of
 from symphony_doctor.reports.stream_progress import Progress
-from symphony_doctor.sources.backups import Backup, folders_in, open_backup, whole_backups
+from symphony_doctor.sources.backups import Backup, folders_in, open_backup
 from tests.support.program import call
 from tests.surface import RELEASED
 
@@ -88,7 +88,7 @@ def test_an_older_backup_does_not_stand_in_for_a_damaged_one(copy: Path) -> None
     manifest.write_text(manifest.read_text().replace('"last_seq": 5', '"last_seq": 6'))
     with pytest.raises(BadBackupError, match="does not match"):
         open_backup(copy.parent)
-    assert [each.folder for each in whole_backups(copy.parent)] == [copy]
+    assert [each.folder for each in folders.latest_backups(copy.parent)] == [copy]
 
 
 def test_a_renamed_incomplete_backup_is_not_whole(copy: Path) -> None:

@@ -20,6 +20,7 @@ from symphony_doctor.sources.backup_directory import collect
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.testing import healthy, installed_checks, judge, rebuilt
 from symphony_doctor.testing.parts import NOW, SYMPHONY, SYSTEM
+from tests.support.made_backups import saved_stream, write_backup
 
 BUCKET = SYSTEM_BUCKETS[0]
 OTHER = "A" + "Z" * 55
@@ -170,6 +171,16 @@ def test_a_lost_stream_is_restored_from_the_newest_backup_that_has_it(tmp_path: 
         f"symphony-doctor backup restore {folder} --account symphony --stream {BUCKET}"
     ]
     assert restart.title.startswith("Restart Symphony")
+
+
+def test_a_remedy_takes_an_incomplete_backup_and_passes_over_an_emptied_stream(tmp_path: Path) -> None:
+    def streams(messages: int) -> list[manifests.SavedStream]:
+        return [saved_stream("PURGED", messages, 9), saved_stream("QUEUE", messages, 9, retention="workqueue")]
+
+    write_backup(tmp_path, "2020-03-01", *streams(5))
+    newer = write_backup(tmp_path, "2020-03-02", *streams(9), missing=(manifests.Omission("B", "", "expired"),))
+    newest = write_backup(tmp_path, "2020-03-03", *streams(0))
+    assert [Path(each.folder) for each in with_backups(tmp_path).backups.get().streams] == [newer.folder, newest.folder]
 
 
 def test_an_account_whose_name_is_not_unique_is_named_by_its_key(tmp_path: Path) -> None:
