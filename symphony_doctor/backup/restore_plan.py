@@ -338,7 +338,7 @@ def _stream_step(situation: Situation, selection: Selection, saved: SavedStream)
         if lost := sorted(durable - {each.name for each in existing.consumers}):
             reason = f"It lacks consumer {first_few(lost, 3)}, which a client can also create again. {reason}"
         if lacks or lost:
-            return StreamStep(saved, Action.UNCONFIRMED, existing, "Saved data is missing. " * bool(lacks) + reason)
+            return StreamStep(saved, Action.UNCONFIRMED, existing, "It lost data. " * bool(lacks) + reason)
         return StreamStep(saved, Action.KEEP, existing, "It was restored earlier" * is_restored, may_lack=lacks is None)
     if has_nothing:
         return StreamStep(saved, Action.REPLACE_EMPTY, existing)

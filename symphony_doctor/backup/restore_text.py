@@ -63,10 +63,11 @@ def _choice_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> It
     """Yield what can stay missing, each with the command that brings it back."""
 
     def commands(streams: Sequence[SavedStream], folder: Path, *more: str, verb: str = "") -> Iterator[str]:
-        for key in [*dict.fromkeys(each.account for each in streams)][:_FEW]:
+        for key in (keys := [*dict.fromkeys(each.account for each in streams)])[:_FEW]:
             # with --stream, a deleted account would not be restored
             names = (x for it in streams if it.account == key in plan.names for x in ("--stream", it.name))
             yield "  " + retyped(typed, backup, folder, "--account", plan.names.get(key, key), *names, *more, verb=verb)
+        yield from [f"  Likewise for {plural(len(keys) - _FEW, 'more account')}: see --json"] * (len(keys) > _FEW)
 
     if unsure := [each.saved for each in plan.streams if each.may_lack and each.action is Action.KEEP]:
         yield f"Only counts and sequences were compared for {first_few((plan.label(it.key) for it in unsure), 2)}."
@@ -86,9 +87,10 @@ def _choice_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> It
     if kept := [it.saved for it in live if it.existing and it.existing.last and it.word != RECREATED]:
         yield "To bring back only deleted keys (or, with --keys PATTERN, changed ones), run:"
         yield from commands(kept, backup.folder, "--missing")
-    if words := dict.fromkeys(confirmation(each.word) for each in skipped):
+    if skipped:
+        words = (confirmation(it.word) for it in plan.streams if it.action in {Action.UNCONFIRMED, Action.REPLACE})
         yield f"To save and then replace the whole stream{'s' * (len(skipped) > 1)}, run:"
-        yield f"  {shell_line('symphony-doctor', *typed)} {' '.join(words)}"
+        yield f"  {retyped(typed, backup, backup.folder)} {' '.join(dict.fromkeys(words))}"
 
 
 def _stream_lines(plan: RestorePlan) -> Iterator[str]:

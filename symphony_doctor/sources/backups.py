@@ -29,10 +29,11 @@ from symphony_doctor.model.command import shell_line
 
 
 class Backup(Struct, frozen=True):
-    """A backup with a valid manifest. Its other files have not been verified."""
+    """A backup with a valid manifest and unverified files. With ``is_default``, the user named only its directory."""
 
     folder: Path
     manifest: Manifest
+    is_default: bool = False
 
     def open(self, file: SavedFile) -> BinaryIO:
         """Open a file of the backup. Raises ``OSError``, also for a symbolic link anywhere in its path."""
@@ -132,11 +133,6 @@ def is_fuller(old: SavedStream, new: SavedStream) -> bool:
     return old.messages > new.messages and not has_expired and (new.last_seq < old.last_seq or not shrinks)
 
 
-def is_backup(path: Path) -> bool:
-    """Tell whether a path is the folder of one backup, and not a directory of backups."""
-    return os.path.lexists(path / MANIFEST) or bool(WHOLE_NAME.match(path.name))
-
-
 def all_folders(directory: Path, most: int | None = None) -> list[Path]:
     """Return the folders of a directory, newest first; at ``most`` so many of each kind. Raises ``OSError``."""
     found = (each for suffix in ("", INCOMPLETE, PARTIAL) for each in folders_in(directory, suffix)[:most])
@@ -158,8 +154,9 @@ def describe(folder: Path) -> Listed:
 
 def list_backups(path: Path) -> Iterator[Listed]:
     """Read one backup, or those of a directory from the newest on. Raises ``BadBackupError`` if there is none."""
+    is_backup = os.path.lexists(path / MANIFEST) or WHOLE_NAME.match(path.name)
     try:
-        if folders := [path] if is_backup(path) else all_folders(path):
+        if folders := [path] if is_backup else all_folders(path):
             return map(describe, folders)
     except OSError as error:
         raise BadBackupError(f"cannot read {path}: {reason_of(error)}") from None
@@ -172,13 +169,14 @@ def open_backup(path: Path, at: datetime | None = None) -> Backup:
     An incomplete one needs its folder or its exact time. No older backup is opened in place of a damaged one.
     Raises ``BadBackupError``.
     """
-    incomplete, reason, is_named = None, "", is_backup(path)
+    incomplete, reason = None, ""
     hint = f"To see all backups, run: {shell_line('symphony-doctor', 'backup', 'list', str(path))}"
     for each in (each for each in list_backups(path) if at is None or each.started_at <= at):
+        is_named = each.folder == path
         if is_named or each.started_at == at or not (each.folder.suffix or each.state == "incomplete"):
             if each.backup is None:
                 raise BadBackupError(each.reason if is_named else f"{each.reason}. {hint}")
-            return each.backup
+            return Backup(each.folder, each.backup.manifest, is_default=not is_named and at is None)
         incomplete, reason = incomplete or each.backup, reason or each.reason
     if incomplete:
         reason, hint = "", f"To use an incomplete one, specify {incomplete.folder}"

@@ -49,7 +49,9 @@ RUN_BY = {
     },
     "integration/commands/test_lab.py": {"test_the_commands_for_a_lab_with_tls": r"lab (up|break) "},
     "integration/commands/test_every_command.py": {"test_the_commands_for_directories": r"--node (n1|node1) "},
-    "integration/commands/test_backup_save.py": {"test_the_commands_of_the_page": r"backup (save|inspect|verify) /"},
+    "integration/commands/test_backup_save.py": {
+        "test_the_commands_of_the_page": r"backup (save|list|inspect|verify) /"
+    },
     "hosts/test_restore_on_hosts.py": {"test_a_backup_and_its_passphrase_bring_the_cluster_back": r"backup restore"},
     # these two need the files of a release: see packaging/README.md
     "integration/commands/test_image.py": {"test_the_image_diagnoses_a_cluster_without_privileges": r"^docker "},

@@ -16,7 +16,7 @@ from symphony_doctor.backup.restore_text import plan_lines, retyped
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedConsumer, SavedStream
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.sources.backups import Backup
+from symphony_doctor.sources.backups import Backup, open_backup
 from symphony_doctor.testing import healthy
 from symphony_doctor.testing.parts import SYMPHONY
 from tests.support.made_backups import CREATED, saved_stream, write_backup
@@ -127,6 +127,7 @@ def test_a_newer_backup_is_named_if_it_has_more_than_the_cluster_will(tmp_path: 
     backup = save(tmp_path, 26, saved := stream("S"), stream("SAME"))
     newer = save(tmp_path, 2, stream("S", 25), stream("SAME"), missing=(Omission("B", "", "expired"),))
     assert [(each.folder, each.saved.name) for each in plan_of(backup).others] == [(newer.folder, "S")]
+    assert [plan_of(open_backup(each)).is_complete for each in (tmp_path, backup.folder)] == [False, True]
     assert plan_of(backup, live(saved, 30, 1, 30)).others == ()
 
 

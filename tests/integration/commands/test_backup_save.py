@@ -164,9 +164,10 @@ def test_a_full_disk_and_a_closed_stream(
 def test_the_commands_of_the_page(start: Callable[..., Lab], tmp_path: Path, documented: Documented) -> None:
     lab, directory, passphrase = start(nodes=1, user_accounts=1), tmp_path / "backups", tmp_path / "passphrase"
     passphrase.write_text("four words are enough\n")
-    names = {"/var/backups/symphony": directory, "/root/backup-passphrase": passphrase}
+    names = {"/var/backups/symphony": directory, "/root/backup-passphrase": passphrase, "--ssh": ""}
     documented.run("backup save", tmp_path, names=names, more=[*save_words(lab, directory)[3:], "--yes"])
     assert "encrypted to a passphrase" in documented.run("backup inspect", tmp_path, names=names).out
+    assert "complete" in documented.run("backup list", tmp_path, names=names).out
     assert "match" in documented.run("backup verify", tmp_path, names=names).out
     assert len(decrypt_identity(open_backup(directory), "four words are enough")) == 2
 
