@@ -16,6 +16,9 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.responses import Config, StreamInfo
 
+TRIAL: Final = "symphony-doctor-trial-"
+"""The start of the name of a trial stream."""
+
 _RESTORING: Final = "symphony-doctor.restoring"
 _REPLACING: Final = "symphony-doctor.replacing"
 _OWN_SUBJECTS: Final = "_symphony_doctor."
@@ -51,9 +54,15 @@ async def close_stream(client: JetStream, config: Config) -> StreamInfo:
             return info
 
 
-def for_restore(config: Mapping[str, Any], backup: str) -> Config:
-    """Return the configuration with which a stream is restored: without its subjects and its sources."""
-    kept = {key: value for key, value in closed(config).items() if key != "sources"}
+def for_restore(config: Mapping[str, Any], backup: str, consumers: int = 0) -> Config:
+    """Return the configuration with which an archive is loaded, which has this number of consumers.
+
+    It lacks subjects and sources, and the limits that an update can set below what a stream has. With ``first_seq``,
+    NATS 2.10 purges the stream that it has just loaded.
+    """
+    lifted = {"sources", "max_msg_size", "first_seq"}
+    lifted |= {"max_consumers"} if 0 < config.get("max_consumers", 0) < consumers else set()
+    kept = {key: value for key, value in closed(config).items() if key not in lifted}
     return {**kept, "sealed": False, "metadata": {**(config.get("metadata") or {}), _RESTORING: backup}}
 
 
@@ -62,6 +71,11 @@ def restoring(config: Mapping[str, Any]) -> str:
     # a client that updates the stream can keep the mark, and give it subjects
     is_own = all(each.startswith(_OWN_SUBJECTS) for each in config.get("subjects") or ())
     return str((config.get("metadata") or {}).get(_RESTORING, "")) if is_own else ""
+
+
+def is_trial(config: Mapping[str, Any]) -> bool:
+    """Tell whether a stream is a trial stream of the doctor."""
+    return config["name"].startswith(TRIAL) and bool(restoring(config))
 
 
 def for_replacement(config: Mapping[str, Any]) -> Config:

@@ -161,7 +161,7 @@ REQUESTS: Final = {
     "recreate-mirror": Request(
         "Delete {} and create it again",
         "it loses its consumers, and the messages that its origin lacks; a mirror on disk is backed up first",
-        (*_stream("DELETE", "CREATE", "SNAPSHOT", "RESTORE"), "SNAPSHOT.*.{}.>"),
+        (*_stream("DELETE", "CREATE", "SNAPSHOT", "RESTORE", "UPDATE"), "SNAPSHOT.*.{}.>"),
         _recreate_mirror,
         _restore_stream,
         deletes=True,

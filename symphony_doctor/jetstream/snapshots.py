@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from functools import partial
+from io import BytesIO
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -14,8 +15,10 @@ from msgspec.structs import replace
 from nats.aio.subscription import Subscription
 
 from symphony_doctor.atomic_files import write_all, writing
-from symphony_doctor.jetstream.client import PATIENCE, JetStream, retry
-from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, TEMPORARY, Code, RequestFailed, failing_as
+from symphony_doctor.formats.nats.archive_start import unsized_start
+from symphony_doctor.jetstream.client import PATIENCE, JetStream, retry, until
+from symphony_doctor.jetstream.closing import for_restore, is_trial, restoring
+from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, TEMPORARY, Code, RequestFailed, failing_as, ignoring
 from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.jetstream.scaling import time_to_copy
 from symphony_doctor.polling import poll
@@ -81,20 +84,47 @@ async def _chunks(client: JetStream, parts: Subscription) -> AsyncIterator[bytes
 
 
 async def upload(
-    client: JetStream, head: Head, archive: BinaryIO, advance: Callable[[int], None] = lambda _: None
+    client: JetStream,
+    head: Head,
+    archive: BinaryIO,
+    advance: Callable[[int], None] = lambda _: None,
+    *,
+    is_unsized: bool = False,
 ) -> StreamInfo:
-    """Create a stream from the rest of a file. ``advance`` gets the size of each chunk.
+    """Create a stream from the rest of a file. ``advance`` gets the size of each chunk. See also ``unsized_start``.
 
     Raises ``RequestFailed``, and ``OSError`` for the file. A chunk has no number, so a lost one ends the upload.
     """
-    name, client = head.config["name"], replace(client, seconds=_ANSWER)
+    name, patient, size = head.config["name"], replace(client, seconds=_ANSWER), min(_PART, client.max_payload)
+    # the list of deleted messages can exceed the payload limit, and the server takes the state from the archive
+    counts = {key: value for key, value in head.state.items() if isinstance(value, int)}
     with failing_as(f"cannot restore stream {name}"):
-        target = (await client.change(f"$JS.API.STREAM.RESTORE.{name}", _Upload, head)).deliver_subject
-        while part := archive.read(min(_PART, client.max_payload)):
-            await client.deliver(target, object, part)
-            advance(len(part))
-        seconds = min(_RESTORED, time_to_copy(head.state.get("bytes") or 0, head.state.get("messages") or 0))
-        return await replace(client, seconds=seconds).deliver(target, StreamInfo, b"")
+        try:
+            start = BytesIO(unsized_start(archive, has_consumers=not is_trial(head.config)) if is_unsized else b"")
+        except (ValueError, TypeError) as error:
+            raise RequestFailed(f"its archive is not valid: {error}") from None
+        subject = f"$JS.API.STREAM.RESTORE.{name}"
+        target = (await patient.change(subject, _Upload, Head(head.config, counts))).deliver_subject
+        try:
+            while part := start.read(size) or archive.read(size):
+                await patient.deliver(target, object, part)
+                advance(len(part))
+            seconds = min(_RESTORED, time_to_copy(counts.get("bytes", 0), counts.get("messages", 0)))
+            return await replace(client, seconds=seconds).deliver(target, StreamInfo, b"")
+        except (RequestFailed, OSError):
+            if not is_trial(head.config):
+                await _free_name(client.for_new_streams(), name)
+            raise
+
+
+async def _free_name(client: JetStream, name: str) -> None:
+    """Remove what a failed upload has left: a part of the stream, or an assignment that no server responds for."""
+    with suppress(RequestFailed):
+        with ignoring(Code.NO_RESPONSE, Code.NO_LEADER, Code.STREAM_OFFLINE):
+            info = await client.find_stream(name)
+            if info is None or not restoring(info.config):
+                return
+        await client.delete_stream(name)
 
 
 async def back_up(client: JetStream, stream: StreamInfo, path: Path) -> None:
@@ -110,33 +140,42 @@ async def back_up(client: JetStream, stream: StreamInfo, path: Path) -> None:
         raise RequestFailed(f"cannot back up stream {stream.name} to {path}: {reason_of(error)}") from None
 
 
-def last_sequence(path: Path) -> int | None:
-    """Return the last sequence in a backup, ``None`` without one. Raises ``RequestFailed``."""
+@contextmanager
+def opened(path: Path) -> Iterator[tuple[Head, BinaryIO]]:
+    """Yield the head and the archive of a file of ``back_up``. Raises ``RequestFailed``."""
     try:
         with path.open("rb") as file:
-            return int(json.loads(file.readline())["state"]["last_seq"])
-    except FileNotFoundError:
+            yield msgspec.json.decode(file.readline(), type=Head), file
+    except (OSError, msgspec.DecodeError) as error:
+        why = reason_of(error) if isinstance(error, OSError) else "it is not valid"
+        raise RequestFailed(f"cannot read the backup {path}: {why}") from None
+
+
+def last_sequence(path: Path) -> int | None:
+    """Return the last sequence in a backup, ``None`` without one. Raises ``RequestFailed``."""
+    if not path.exists():
         return None
-    except (OSError, ValueError, KeyError):
-        raise RequestFailed(f"cannot read the backup {path}") from None
+    with opened(path) as (head, _):
+        return int(head.state.get("last_seq", 0))
 
 
 async def restore(client: JetStream, config: Config, path: Path) -> None:
-    """Restore a stream with a configuration, unless it has all messages of the backup. Raises ``RequestFailed``."""
-    stream = config["name"]
+    """Load a file of ``back_up`` into a closed stream, and open that with a configuration. Raises ``RequestFailed``."""
 
     async def once() -> None:
-        with path.open("rb") as file:
-            head = Head(config, json.loads(file.readline())["state"])
+        with opened(path) as (head, file):
+            closed = for_restore(config, path.name, head.state.get("consumer_count", 0))
             try:
-                await upload(client, head, file)
-            except RequestFailed:
-                with suppress(RequestFailed):
-                    if (await client.stream(stream, patience=0)).state.last_seq >= head.state["last_seq"]:
-                        return
+                await upload(client, Head(closed, head.state), file, is_unsized=True)
+            except RequestFailed as error:
+                # an interrupted call has left it
+                if error.code in NAME_TAKEN and (left := await client.find_stream(config["name"])):
+                    if not restoring(left.config):
+                        raise RequestFailed(f"a client has created {left.name} again. Its backup is {path}") from None
+                    await client.delete_stream(left.name, left)
                 raise
 
-    try:
-        await retry(once, poll(_BUSY, every=1.0), TEMPORARY | NAME_TAKEN | NO_ROOM | {Code.RESTORE_FAILED})
-    except OSError as error:
-        raise RequestFailed(f"cannot restore stream {stream} from {path}: {reason_of(error)}") from None
+    await retry(once, poll(_BUSY, every=1.0), TEMPORARY | NAME_TAKEN | NO_ROOM | {Code.RESTORE_FAILED})
+    # the leader confirms a restore just before it serves the stream
+    await until(partial(client.for_new_streams().find_stream, config["name"]), _ANSWER, 0.05)
+    await client.update_stream(config)

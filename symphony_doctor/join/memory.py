@@ -17,11 +17,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.closing import close_stream, closed, is_closed
+from symphony_doctor.jetstream.closing import close_stream, closed, is_closed, restoring
 from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.errors import NO_ROOM, RequestFailed, failing_as, ignoring
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, ServerState, StreamRecord
-from symphony_doctor.jetstream.snapshots import back_up, last_sequence, restore
+from symphony_doctor.jetstream.snapshots import back_up, last_sequence, opened, restore
+from symphony_doctor.jetstream.trials import trial_name, try_archive, try_consumers, try_settings
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.polling import poll
@@ -146,17 +147,29 @@ async def hold(client: JetStream, streams: Iterable[StreamRecord]) -> None:
 
 
 async def carry_out(client: JetStream, stream: StreamRecord, path: Path) -> None:
-    """Back up a held stream. If only its placeholder exists, the earlier backup stays."""
+    """Back up a held stream. If only its placeholder exists, the earlier backup stays.
+
+    Raises ``RequestFailed`` if the server would not load the backup.
+    """
     info = await client.find_stream(stream.name)
     if info is not None and not is_closed(info.config, _PLACEHOLDER):
         await back_up(client, info, path)
+        config = {**stream.config, "num_replicas": 1}
+        with failing_as(f"memory stream {stream.name} could not be restored after the restart"):
+            await try_settings(client, config, is_clustered=False)
+            await try_consumers(client, stream.name, [each.config for each in stream.consumers])
+            with opened(path) as (head, file), ignoring(*NO_ROOM):
+                await try_archive(client, config, file, head.state)
 
 
 async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str:
     """Unfreeze a stream, or restore it if its server restarted. Return a sentence on any loss, else ""."""
     info = await client.find_stream(stream.name)
     last = last_sequence(path)
-    if info is not None and (is_closed(info.config, _PLACEHOLDER) or (last and not info.state.last_seq)):
+    is_unfinished = info is not None and last is not None and restoring(info.config) == path.name
+    if info is not None and (
+        is_unfinished or is_closed(info.config, _PLACEHOLDER) or (last and not info.state.last_seq)
+    ):
         await client.delete_stream(stream.name, info)
         info = None
     if info is None and last is None:
@@ -165,6 +178,7 @@ async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str
     if info is None:
         await restore(client, {**stream.config, "num_replicas": 1}, path)
     elif is_closed(info.config, _HELD):
+        await client.delete_stream(trial_name(stream.name))
         await client.update_stream(stream.config)
     elif info.state.last_seq < (last or 0):
         return f"a client created stream {stream.name} again before it was restored. Its backup is {path}"

@@ -447,7 +447,11 @@ class Site:
 
         if carried:
             self.tell(f"Backing up {len(carried)} streams in memory")
-            await self.in_accounts(system, carried, work, servers)
+            try:
+                await self.in_accounts(system, carried, work, servers)
+            except RequestFailed:
+                await self.bring_back(system, servers)
+                raise
 
     async def bring_back(self, system: JetStream, servers: int) -> None:
         """Restore or unfreeze the streams that ``carry_out`` has held."""

@@ -1,0 +1,77 @@
+"""Trials that show whether the servers would load a stream, while a stream of its name is still in use.
+
+A trial stream has another name, accepts no message of a client, delivers none, and keeps one message at most. So it
+needs almost no room. Each function raises ``RequestFailed`` with the server's reason for a refusal.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from typing import BinaryIO, Final
+
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.closing import TRIAL, for_restore
+from symphony_doctor.jetstream.concurrency import for_each
+from symphony_doctor.jetstream.errors import NAME_TAKEN, Code, RequestFailed, failing_as, ignoring
+from symphony_doctor.jetstream.responses import Config, Page
+from symphony_doctor.jetstream.snapshots import Head, upload
+
+_OTHER_NAME: Final = "stream names do not match"
+"""The server has unpacked all of a tar file. Its checksums depend on the name, so a trial can get no further."""
+
+
+def trial_name(name: str) -> str:
+    """Return the name of the trial stream for a stream."""
+    return TRIAL + hashlib.sha256(name.encode("utf-8", "replace")).hexdigest()[:12]
+
+
+@asynccontextmanager
+async def trial_stream(client: JetStream, config: Config, *more: str) -> AsyncIterator[Config]:
+    """Yield the configuration of a trial stream, with ``more`` settings of the original. Deletes it afterwards."""
+    kept = {key: config[key] for key in ("storage", "num_replicas", "placement", *more) if key in config}
+    # an account can require max_bytes
+    limits = {"max_msgs": 1, "max_bytes": min(1, config.get("max_bytes", -1))}
+    name = trial_name(config["name"])
+    await client.delete_stream(name)
+    try:
+        yield for_restore({**limits, **kept, "name": name}, "trial")
+    finally:
+        await client.delete_stream(name)
+
+
+async def try_archive(client: JetStream, config: Config, archive: BinaryIO, state: Config) -> None:
+    """Let a server read every message of an archive."""
+    async with trial_stream(client, config) as trial:
+        try:
+            await upload(client, Head(trial, state), archive, is_unsized=True)
+        except RequestFailed as error:
+            if _OTHER_NAME not in error.reason:
+                raise
+
+
+async def try_settings(client: JetStream, config: Config, *, is_clustered: bool) -> None:
+    """Let the server check the settings for an existing stream, as if that were deleted."""
+    name = config["name"]
+    # The server checks settings and limits before it finds the name taken. A single one counts both reservations
+    with ignoring(*NAME_TAKEN, *(() if is_clustered else (Code.NO_STORAGE, Code.NO_MEMORY))), failing_as(""):
+        await client.read(f"$JS.API.STREAM.RESTORE.{name}", object, Head(config, {}))
+    for subject in config.get("subjects") or ():
+        found = await client.read("$JS.API.STREAM.NAMES", Page[str], {"subject": subject})
+        if others := {*(found.streams or ())} - {name}:
+            raise RequestFailed(f"stream {min(others)} has its subject {subject}")
+
+
+async def try_consumers(client: JetStream, stream: str, configs: Iterable[Config]) -> None:
+    """Let the server check the settings of consumers, by the update of one that does not exist."""
+
+    async def one(config: Config) -> None:
+        names = {
+            "name": trial_name(stream),
+            **({"durable_name": trial_name(stream)} if "durable_name" in config else {}),
+        }
+        with failing_as(f"consumer {config.get('name') or config.get('durable_name')}"):
+            await client.update_consumer(stream, {**config, **names, "num_replicas": 0})
+
+    await for_each(one, configs)
